@@ -1,4 +1,4 @@
-//! The parts around the pure core: a cluster's daemon, and the simulators that test the core.
+//! The I/O around the scheduler's pure core: the daemon, fail-over and relay, and the simulators that test the core.
 
 mod cron;
 pub mod daemon;

@@ -1,4 +1,4 @@
-//! What a scheduler knows of its own host: how full its disks are, and when a backup last succeeded there.
+//! Status of the scheduler's own host: disk usage, and the time of the last successful backup.
 
 use dc_model::cluster::members::HostFacts;
 use dc_spool::files::{Dir, FileError, Op, Sampler, used_percent};
@@ -25,7 +25,7 @@ fn last_backup_s(state: &Path) -> Option<u64> {
     std::str::from_utf8(&bytes).ok()?.trim_end().parse().ok()
 }
 
-/// Tells this host's scheduler, running or not, that a backup has succeeded.
+/// Records a successful backup for this host's scheduler, whether or not it is running.
 pub fn note_backup(state: &Path, taken_s: u64) -> Result<(), FileError> {
     let dir = Dir::open(state)?;
     let mut file = dir.new_file(0o600)?;

@@ -1,5 +1,5 @@
-//! Turns the tables of dc-queues(7) into the core's terms: user names into numbers, and local times into
-//! points on the scheduler's axis.
+//! Converts the tables of dc-queues(7) into the core's policy: user names into uids, and local times into scheduler
+//! ticks.
 
 use dc_config::order::Hours;
 use dc_config::{Config, NODES_MAX, Users};
@@ -14,17 +14,17 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 const MS_NS: u64 = 1_000_000;
-/// Bytes of a user's jobs, where dc.toml says "auto".
+/// Limit on the bytes of one user's jobs if dc.toml says "auto".
 const USER_BYTES: u64 = 1 << 30;
-/// Days for which the windows of queues are listed.
+/// Number of days for which the queues' opening hours are computed.
 const DAYS_AHEAD: i64 = 31;
 
 #[derive(Clone, PartialEq, Debug)]
 pub struct Rules {
     pub policy: Policy,
-    /// The most connections of a user.
     pub connections: Option<u64>,
-    /// Names that this host has no user for. They are left out: a deleted user must not stop the scheduler.
+    /// Configured user names that this host does not know. They are ignored: a deleted user must not stop the
+    /// scheduler.
     pub unknown_users: BTreeSet<String>,
     hours: Vec<Option<Vec<Hours>>>,
     maintenance: Vec<(Range<DateTime>, Maintenance)>,
@@ -181,7 +181,7 @@ impl Rules {
         lists.flat_map(Among::listed).map(String::as_str).collect()
     }
 
-    /// The event that puts the rules in force. `local` and `now` are the same instant.
+    /// Returns the event that applies this policy. `local` and `now` are the same instant.
     #[must_use]
     pub fn event(&self, local: &Zoned, now: Tick) -> Event {
         let tick = |time: DateTime| {

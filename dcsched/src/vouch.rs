@@ -1,4 +1,4 @@
-//! `dcsched vouch`: runs the service of dc-vouch on a login host, with that host's key.
+//! `dcsched vouch`: runs the enrolment proxy on a login host, with that host's key.
 
 use crate::daemon::{Signals, Wish};
 use dc_config::{Config, Place, Surroundings, Users};
@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use thiserror::Error;
 use tracing::info;
 
-/// Why there is no service: one line.
+/// Why the enrolment proxy cannot run, in one line.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[error("{0}")]
 pub struct Failed(String);
@@ -37,7 +37,7 @@ pub fn open(named: Option<PathBuf>) -> Result<Server, Failed> {
     Ok(Server { service, signals })
 }
 
-/// How to ask the scheduler; settings that cannot work are an error at once.
+/// Builds the client for the scheduler. Fails at once on settings that cannot work.
 fn scheduler(config: &Config) -> Result<Asking, Failed> {
     if config.scheduler.users == Users::Own {
         return Err(failed(
@@ -58,7 +58,7 @@ fn scheduler(config: &Config) -> Result<Asking, Failed> {
 }
 
 impl Server {
-    /// Serves until it is asked to end.
+    /// Serves requests until a signal ends the process.
     pub fn run(mut self) -> Result<(), Failed> {
         info!("vouches for the users of this host at {}", self.service.path().display());
         loop {

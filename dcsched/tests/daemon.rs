@@ -54,7 +54,7 @@ fn a_job_goes_through_a_cluster_of_two_nodes() {
     let mut client = daemon.client();
     let job = record(1, 6);
     let id = client.submitted(&job);
-    // Before a node comes: a late follower gets a state in place of the first decisions.
+    // Attach before a node registers: a late subscriber gets a state instead of the first decisions.
     let next = attach(&mut client, id);
     let mut nodes: Vec<_> = ["a", "b"].into_iter().map(|name| daemon.node(name, 2)).collect();
     assert_eq!(nodes[0].lease_ms, 2000);
@@ -409,7 +409,7 @@ fn a_large_job_is_taken_beside_the_loop_and_shown_when_it_has_ended() {
     );
 }
 
-/// A follower that got the end first would leave without the job's output.
+/// A subscriber that got the end first would leave without the job's output.
 #[test]
 fn the_end_of_a_job_never_overtakes_its_state() {
     let daemon = Daemon::started("");

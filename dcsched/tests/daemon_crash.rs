@@ -13,7 +13,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// Acknowledged jobs: number by the UUID's number.
+/// Job ids of acknowledged submissions, by the number in their UUID.
 type Told = BTreeMap<u64, u64>;
 
 fn rounds(usual: u64) -> u64 {
@@ -103,7 +103,7 @@ fn strace(what: &str) -> Vec<String> {
     ["strace", "-D", "-f", "-qq", "-o", "/dev/null", "-e", what].map(str::to_owned).to_vec()
 }
 
-/// A short life of a cluster: jobs, a node that runs some, a cancel. Ends when the daemon does.
+/// Submits jobs, runs some on a node, and cancels one. Fails when the daemon dies.
 fn session(daemon: &Daemon, told: &mut Told, cancelled: &mut bool) -> Result<(), String> {
     let mut client = Client::connect(&daemon.socket())?;
     let mut submit = |n| {

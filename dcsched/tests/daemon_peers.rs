@@ -47,7 +47,7 @@ impl Tls {
         endpoint
     }
 
-    /// What a peer of the scheduler trusts.
+    /// The keys that a peer of the scheduler accepts.
     fn admission(&self) -> Admission {
         Admission::of(self.peers.peers(), &[Role::Scheduler])
     }
@@ -335,7 +335,7 @@ fn a_flood_of_connections_keeps_nobody_out_that_is_known() {
     client.submitted(&record(1, 1));
     assert!(began.elapsed() < Duration::from_secs(5));
     tls.daemon.wait_log("refused a connection");
-    // Local connections are limited too: four above the limit are greeted, to be told; the rest is closed.
+    // Local connections are limited too: four above the limit get a handshake and the reason; the rest are closed.
     let local: Vec<_> =
         (0..150).filter_map(|_| std::os::unix::net::UnixStream::connect(tls.daemon.socket()).ok()).collect();
     let closed = |mut stream: &std::os::unix::net::UnixStream| {
@@ -377,7 +377,7 @@ fn a_follower_that_does_not_read_costs_little_and_catches_up() {
     node.work(SUBTASKS as usize).unwrap();
     let grown = rss_bytes(&daemon).saturating_sub(before);
     assert!(grown < 80 << 20, "{grown} bytes");
-    // It got everything in order, or the whole state and what follows it.
+    // The subscriber got everything in order, or the whole state and what follows it.
     let (mut seq, mut states, mut records_seen) = (0, 0, 0);
     loop {
         match slow.receive().unwrap() {
@@ -428,7 +428,7 @@ fn a_command_that_asks_and_does_not_read_is_not_heard_until_it_does() {
     }
     let grown = rss_bytes(&daemon).saturating_sub(before);
     assert!(grown < 30 << 20, "{grown} bytes");
-    // It gets all answers once it reads.
+    // The client gets all replies once it reads.
     for request in 1..=ASKED {
         match greedy.answer().unwrap() {
             ToClient::Jobs { request: of, last: true, .. } => assert_eq!(of, request),

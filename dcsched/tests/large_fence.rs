@@ -24,7 +24,7 @@ const BEAT: Duration = Duration::from_millis(500);
 enum Kind {
     Usual,
     Version5,
-    /// It drops its first answer, as after a restart of its dcd.
+    /// The node drops its first reply, as after a restart of its dcd.
     Forgetful,
 }
 

@@ -18,7 +18,7 @@ fn spec(_: &Wants, record: &[u8]) -> Option<JobSpec> {
     ))
 }
 
-/// The first job runs, the second waits; of the others the statuses. `cancelled` had three subtasks.
+/// Checks that the first job runs, the second waits, and all have these statuses. Job `cancelled` had three subtasks.
 fn goes_on(core: Cluster, statuses: &[(u64, Option<u8>)], cancelled: u64) {
     let mut core = core.with_specs(spec).with_short_records(dc_spool::job::shorten);
     core.step(1, Event::Begin, &mut Vec::new());

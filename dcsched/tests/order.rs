@@ -226,7 +226,7 @@ fn a_trace_is_read_or_its_line_is_named() {
     }
 }
 
-/// A crash after the end was told must not lose the charge.
+/// A crash after the end was reported must not lose the charge.
 #[test]
 fn a_job_is_charged_before_its_end_is_journalled() {
     let mut site = Site::default();
@@ -369,8 +369,8 @@ fn job_of(seen: &Seen) -> u64 {
     *job
 }
 
-/// Random jobs of all kinds in three queues. Each preemption must be for a job of a higher queue, which starts within the
-/// grace. Gives the number of preemptions.
+/// Runs random jobs of all kinds in three queues, and returns the number of preemptions. Each must be for a job of a
+/// higher queue, which starts within the grace period.
 fn preempt_at_random(seed: u64) -> Result<u64, String> {
     const RULES: &str = "queues = [{ name = 'a' }, { name = 'b', preempts = ['a'], nodes = 'n[2-4]' }, \
         { name = 'c', preempts = ['a', 'b'], cores_per_user = 12 }]";

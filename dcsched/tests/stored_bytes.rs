@@ -49,7 +49,7 @@ fn holds() -> Arc<AllocationWants> {
     std::sync::Arc::new(AllocationWants { nodes, cores: 4, resources, time_limit_ns: Some(5) })
 }
 
-/// Each ends with another of the fields that were appended.
+/// Each request ends with a different one of the fields that were appended to the format.
 fn wants() -> [Wants; 8] {
     let none = Wants::default;
     [

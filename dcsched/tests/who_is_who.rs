@@ -19,14 +19,14 @@ fn run(home: &Path, args: &[&str]) -> Output {
         .unwrap()
 }
 
-/// Runs a command that must succeed; gives its standard output.
+/// Runs a command that must succeed, and returns its stdout.
 fn out(home: &Path, args: &[&str]) -> String {
     let output = run(home, args);
     assert!(output.status.success(), "{args:?}: {}", text(&output.stderr));
     text(&output.stdout)
 }
 
-/// Runs a command that must fail; gives its standard error.
+/// Runs a command that must fail, and returns its stderr.
 fn error(home: &Path, args: &[&str]) -> String {
     let output = run(home, args);
     assert_eq!(output.status.code(), Some(125), "{args:?}: {}", text(&output.stdout));

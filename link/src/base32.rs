@@ -8,7 +8,7 @@ pub(crate) const fn letters(bytes: usize) -> usize {
     (bytes * 8).div_ceil(5)
 }
 
-/// Appends `bytes` to `out`.
+/// Appends the base 32 encoding of `bytes` to `out`.
 pub(crate) fn put(bytes: &[u8], out: &mut String) {
     let (mut bits, mut held) = (0_u32, 0_u32);
     for byte in bytes {

@@ -65,7 +65,7 @@ impl AsFd for Socket {
     }
 }
 
-/// A connection. Dropping it closes its socket and frees its place in the gate.
+/// A session with its socket. Dropping it closes the socket and releases its connection permit.
 pub struct Conn {
     socket: Socket,
     session: Session,
@@ -98,13 +98,13 @@ impl Conn {
         self.session.deadline_ns()
     }
 
-    /// See [`Session::is_finished`]: once true, drop the connection.
+    /// See [`LinkSession::is_finished`]. Once true, drop the connection.
     #[must_use]
     pub fn is_finished(&self) -> bool {
         self.session.is_finished()
     }
 
-    /// See [`Session::on_readable`]. On an error the last message has been tried: drop the connection.
+    /// See [`LinkSession::on_readable`]. On an error the last message has been tried: drop the connection.
     pub fn on_readable(&mut self, now_ns: u64) -> Result<(), LinkError> {
         let read = self.session.on_readable(&mut self.socket, now_ns);
         self.after(read, now_ns)
@@ -120,7 +120,7 @@ impl Conn {
         self.after(ticked, now_ns)
     }
 
-    /// See [`Session::admit_joiner`].
+    /// See [`LinkSession::admit_joiner`].
     pub fn admit_joiner(
         &mut self,
         peers: &Peers,
@@ -144,14 +144,13 @@ impl Conn {
     /// other side is authenticated.
     ///
     /// # Errors
-    /// [`TurnedAway::User`]: the user's limit is reached.
+    /// [`ConnectionLimitError::User`] if the user's limit is reached.
     pub fn count_for(&mut self, user: &str) -> Result<(), TurnedAway> {
         self.place.as_mut().map_or(Ok(()), |place| place.count_for(user))
     }
 
-    /// Takes the socket and the connection's place out of the session, for bytes without frames: a relay does
-    /// this after both sides have agreed on it. `None`, and the connection is closed: the session is not up,
-    /// or has buffered bytes.
+    /// Takes the socket and the permit out of the session, for unframed bytes. A relay does this after both sides have
+    /// agreed on it. Returns `None`, and closes the connection, if the session is not up or has buffered bytes.
     #[must_use]
     pub fn into_plain(self) -> Option<(Socket, Option<Place>)> {
         self.session.is_at_rest().then_some((self.socket, self.place))
@@ -183,7 +182,7 @@ impl AsFd for Conn {
 
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum AcceptError {
-    /// A connection was rejected and closed: go on accepting.
+    /// A connection was rejected and closed. Keep accepting.
     #[error("a connection from {from} was refused: {why}")]
     TurnedAway { from: SocketAddr, why: TurnedAway },
     #[error("no connection can be accepted: {}", .0.desc())]
@@ -201,7 +200,7 @@ pub struct Acceptor {
 }
 
 impl Acceptor {
-    /// Accepts on a listening socket, within a gate's limits; several acceptors may share a gate.
+    /// Accepts on a listening socket, within the limiter's limits. Several acceptors may share a limiter.
     ///
     /// # Errors
     /// When the socket cannot be made non-blocking.
@@ -210,8 +209,7 @@ impl Acceptor {
         Ok(Self { listener, gate, paused_until_ns: 0 })
     }
 
-    /// Whether to wait for connections: not while every place is taken, nor shortly after descriptors ran
-    /// out.
+    /// Whether to wait for connections: not at the connection limit, nor shortly after descriptors ran out.
     #[must_use]
     pub fn want_accept(&self, now_ns: u64) -> bool {
         now_ns >= self.paused_until_ns && self.gate.has_room()
@@ -221,7 +219,7 @@ impl Acceptor {
         self.listener.local_addr()
     }
 
-    /// Accepts a connection; `None` when none waits, or [`Acceptor::want_accept`] is false.
+    /// Accepts a connection. Returns `None` if none waits, or [`TlsAcceptor::want_accept`] is false.
     ///
     /// # Errors
     /// [`AcceptError`]; the acceptor can be used again in every case.

@@ -13,7 +13,7 @@ use std::ffi::CString;
 use std::path::{Path, PathBuf};
 use thiserror::Error;
 
-/// Why the files could not be made.
+/// Why the key or peers file could not be created.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum EnrolError {
     #[error(transparent)]
@@ -99,7 +99,7 @@ fn of_cluster(path: &Path, file: &PeersFile, expected: ClusterId) -> Result<(), 
     }
 }
 
-/// Checks whether an existing file would make [`know_scheduler`] fail. Nothing is written.
+/// Checks whether an existing file would make [`trust_scheduler`] fail. Nothing is written.
 pub fn may_know(path: &Path, cluster: ClusterId) -> Result<(), EnrolError> {
     match PeersFile::open(path) {
         Err(PeersError::Missing(_)) => Ok(()),

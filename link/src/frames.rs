@@ -69,7 +69,6 @@ impl Parties {
         Self(bits)
     }
 
-    /// Whether `party` is in the set.
     #[must_use]
     pub const fn has(self, party: Party) -> bool {
         self.0 & party as u8 != 0
@@ -81,7 +80,7 @@ impl Parties {
 pub struct Rule {
     pub kind: u8,
     pub from: Parties,
-    /// Its longest body, in bytes, below [`FRAME_BYTES_MAX`].
+    /// Maximum body size, below [`FRAME_BYTES_MAX`].
     pub body_bytes_max: usize,
 }
 
@@ -107,7 +106,7 @@ pub enum FrameError {
     #[error("a frame of kind {kind:#04x} with {bytes} bytes; the limit is {bytes_max}")]
     TooLong {
         kind: u8,
-        /// Its body, in bytes.
+        /// Size of the frame's body.
         bytes: u32,
         bytes_max: u32,
     },
@@ -123,7 +122,7 @@ impl Rules {
     /// Checks a table.
     ///
     /// # Errors
-    /// [`BadRule`]: a repeated kind, one reserved for this crate, or a limit above that of all frames.
+    /// [`FrameRuleError`] for a repeated kind, one reserved for this crate, or a limit above that of all frames.
     pub fn new(rules: &[Rule]) -> Result<Self, BadRule> {
         let mut by_kind = vec![None; usize::from(OWN_KINDS_FROM)];
         for rule in rules {
@@ -167,7 +166,6 @@ pub struct FrameReader {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Head {
     pub kind: u8,
-    /// Its body, in bytes.
     pub body_bytes: u32,
     /// Whether the whole frame has been received.
     pub is_whole: bool,
@@ -179,7 +177,7 @@ impl FrameReader {
         self.bytes.extend_from_slice(bytes);
     }
 
-    /// Returns a buffer to read into; report the number of bytes read with [`FrameReader::filled`].
+    /// Returns a buffer to read into. Report the number of bytes read with [`FrameReader::commit_read`].
     pub(crate) fn spare(&mut self, bytes: usize) -> &mut [u8] {
         self.compact(bytes);
         let at = self.bytes.len();
@@ -212,7 +210,7 @@ impl FrameReader {
         self.bytes.len() - self.start
     }
 
-    /// Whether the buffer is empty; if not, a frame has begun.
+    /// Whether the buffer is empty. If not, a frame has started.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0

@@ -10,7 +10,7 @@ use thiserror::Error;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Caps {
     pub connections_max: usize,
-    /// Of these, connections whose other side is not yet authenticated.
+    /// Limit on the connections that are not yet authenticated.
     pub unproved_max: usize,
     /// Connections of one user from one address (for IPv6, from one /64).
     pub per_user_max: usize,
@@ -53,7 +53,7 @@ struct Counts {
 #[derive(Clone, Default, Debug)]
 pub struct Gate(Arc<Mutex<Counts>>);
 
-/// The place of one connection; freed when dropped.
+/// Counts one connection against the limits, until it is dropped.
 #[derive(Debug)]
 pub struct Place {
     gate: Gate,
@@ -73,7 +73,7 @@ impl Gate {
         self.counts().caps = caps;
     }
 
-    /// Reserves a place for a new connection from an address.
+    /// Acquires a permit for a new connection from an address.
     pub fn try_enter(&self, from: IpAddr) -> Result<Place, TurnedAway> {
         let address = counted(from);
         let mut counts = self.counts();
@@ -124,7 +124,7 @@ fn take_one<K: Ord>(counts: &mut BTreeMap<K, usize>, key: &K) {
 }
 
 impl Place {
-    /// The other side is authenticated.
+    /// Stops counting the connection as unauthenticated.
     pub fn on_proved(&mut self) {
         if std::mem::take(&mut self.is_unproved) {
             let mut counts = self.gate.counts();

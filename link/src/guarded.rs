@@ -14,12 +14,12 @@ use thiserror::Error;
 /// Why a file is not trusted.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum GuardError {
-    /// It cannot be read or written.
+    /// The file cannot be read or written.
     #[error(transparent)]
     File(#[from] FileError),
     #[error("{} is owned by user {owner}, and only {expected} are trusted: {remedy}", shown(.path), expected = believed(*.me), remedy = remedy(*.owner, *.me))]
     Owner { path: PathBuf, owner: u32, me: u32 },
-    /// Its mode gives others too many permissions.
+    /// The file's mode gives others too many permissions.
     #[error("{} has mode {mode:04o}: {why} (chmod {remedy} it)", shown(.path))]
     Mode {
         path: PathBuf,
@@ -28,7 +28,7 @@ pub enum GuardError {
         /// The argument for chmod.
         remedy: &'static str,
     },
-    /// It has a second hard link, which may be in another user's directory.
+    /// The file has a second hard link, which may be in another user's directory.
     #[error("{} has {links} hard links, so it is not trusted: remove the other links", shown(.path))]
     Links { path: PathBuf, links: u64 },
 }

@@ -83,7 +83,7 @@ impl KeyPair {
         Ok(Guarded::at(path)?.create(0o600, self.secret_line().as_bytes())?)
     }
 
-    /// The content of its key file.
+    /// The contents of the key file.
     #[must_use]
     pub fn secret_line(&self) -> Zeroizing<String> {
         // Allocated in full, so that growing leaves no copy of the secret in memory.

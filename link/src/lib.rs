@@ -1,22 +1,21 @@
 //! Communication between dc's processes, and their authentication. This crate has no scheduling decisions and
 //! no job messages: its users define their own frames.
 //!
-//! - [`KeyPair`], [`Fingerprint`], [`PeersFile`]: each process has a key; the cluster's peers file lists
-//!   their owners.
-//! - [`Endpoint`], [`Admission`]: mutual TLS 1.3 with these keys, and no other kind of credentials.
-//! - [`Token`], [`TokensFile`]: how a key gets into the peers file without being typed by hand.
-//! - [`found`], [`OneUser`]: create all of these files together.
-//! - [`LocalListener`], [`dial_local`]: on a single host a Unix socket, with the peer identified by the
-//!   kernel.
-//! - [`Session`]: frames over either, as a state machine for an event loop. [`Conn`]: a session with its
+//! - [`KeyPair`], [`KeyFingerprint`], [`PeersFile`]: each process has a key; the cluster's peers file lists their
+//!   owners.
+//! - [`TlsEndpoint`], [`KeyAdmission`]: mutual TLS 1.3 with these keys, and no other kind of credentials.
+//! - [`JoinToken`], [`TokensFile`]: how a key gets into the peers file without being typed by hand.
+//! - [`found`], [`SingleUserKeyPaths`]: create all of these files together.
+//! - [`LocalListener`], [`dial_local`]: on a single host a Unix socket, with the peer identified by the kernel.
+//! - [`LinkSession`]: frames over either, as a state machine for an event loop. [`LinkConn`]: a session with its
 //!   socket.
-//! - [`Gate`], [`Acceptor`]: limits on the number of connections, in all and from one address.
-//! - [`private`]: what the processes of a private cluster tell each other when it starts.
+//! - [`ConnectionLimiter`], [`TlsAcceptor`]: limits on the number of connections, in all and from one address.
+//! - [`private`]: the messages with which a private cluster starts.
 //!
 //! The threat model and the format of every file are in `docs/cluster-security.md`.
 //!
-//! A loop asks each [`Conn`] for `want_read`, `want_write` and `deadline_ns`, polls, calls `on_readable`, `on_writable`
-//! or `on_tick`, and takes `next_event` until there is none. On an error it drops the connection.
+//! An event loop asks each [`LinkConn`] for `want_read`, `want_write` and `deadline_ns`, polls, calls `on_readable`,
+//! `on_writable` or `on_tick`, and takes `next_event` until there is none. On an error it drops the connection.
 
 mod base32;
 mod conn;

@@ -32,9 +32,9 @@ const OVERFLOW_UID: u32 = 65_534;
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Credentials {
     pub uid: u32,
-    /// Its effective group. Look up the user's other groups; never ask the process for them.
+    /// The process's effective group. Look up the user's other groups; never ask the process for them.
     pub gid: u32,
-    /// Its process id, only for messages: the process may have ended, and its id been reused.
+    /// The process id, only for messages: the process may have ended, and its id been reused.
     pub pid: i32,
 }
 
@@ -73,10 +73,10 @@ impl LocalPolicy {
 /// Why there is no local connection.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum LocalError {
-    /// Too long for the kernel.
+    /// The socket's path is too long for the kernel.
     #[error("the path of the socket has {bytes} bytes, and at most {PATH_BYTES_MAX} are possible: {}", shown(.path))]
     TooLong { path: PathBuf, bytes: usize },
-    /// Its directory, or one above it, is not trustworthy.
+    /// The socket's directory, or one above it, is not trustworthy.
     #[error(transparent)]
     Guard(#[from] GuardError),
     /// The directory is a symbolic link.
@@ -104,7 +104,7 @@ impl LocalError {
     }
 }
 
-/// A listening socket. Its file is removed when it is dropped.
+/// A listening Unix socket. Its file is removed when it is dropped.
 #[derive(Debug)]
 pub struct LocalListener {
     listener: UnixListener,
@@ -162,8 +162,8 @@ impl LocalListener {
     /// Takes a connection, non-blocking; `None` when none waits.
     ///
     /// # Errors
-    /// [`LocalError::User`] for a user who may not connect; that connection is closed: go on accepting.
-    /// Others come from the system.
+    /// [`LocalSocketError::User`] for a user who may not connect; that connection is closed, so keep accepting. Other
+    /// errors come from the system.
     pub fn accept(&self) -> Result<Option<(UnixStream, Credentials)>, LocalError> {
         let os = |errno| LocalError::Os { path: self.path.clone(), errno };
         loop {

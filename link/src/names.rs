@@ -3,7 +3,6 @@
 use std::fmt;
 use thiserror::Error;
 
-/// The longest name, in bytes.
 pub const NAME_BYTES_MAX: usize = 64;
 
 /// The name of a node, a scheduler or an owner: 1 to 64 of `A-Z a-z 0-9 . _ -`, the first neither `.` nor `-`. So it
@@ -75,7 +74,7 @@ impl Role {
         Self::ALL.into_iter().find(|role| role.text() == text)
     }
 
-    /// Its number on the wire, as `self as u8`.
+    /// Parses a role's number on the wire, which is `self as u8`.
     #[must_use]
     pub fn from_number(number: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|role| *role as u8 == number)

@@ -26,11 +26,11 @@ pub const PEERS_BYTES_MAX: u64 = 4 << 20;
 pub struct Peer {
     pub fingerprint: Fingerprint,
     pub role: Role,
-    /// Its name, unique within the role.
+    /// The peer's name, unique within the role.
     pub name: Name,
     /// When the key expires.
     pub not_after: Option<UnixSeconds>,
-    /// The user it belongs to: a client's key acts for this user, whatever its name is, and a node with an
+    /// The user that the key belongs to. A client's key acts for this user, whatever its name is, and a node with an
     /// owner runs only this user's jobs.
     pub owner: Option<Name>,
 }
@@ -50,7 +50,7 @@ impl fmt::Display for Peer {
 pub enum Refused {
     #[error("the key {0} is not trusted here: no line of the peers file has it")]
     Unknown(Fingerprint),
-    /// Its line has another role than wanted.
+    /// The key is listed with another role than expected.
     #[error("{name} has the key of a {role}, and a {} is wanted here", wanted(.expected))]
     Role {
         name: Name,
@@ -66,7 +66,7 @@ pub enum Refused {
     /// The other side has another key than expected.
     #[error("the other side has the key {found}, and {expected} was expected")]
     Pinned { found: Fingerprint, expected: Fingerprint },
-    /// It is not an Ed25519 key as encoded by RFC 8410.
+    /// The key is not an Ed25519 key as encoded by RFC 8410.
     #[error("the other side's key is not of the kind used here (Ed25519)")]
     Kind,
 }
@@ -165,7 +165,7 @@ impl Peers {
         self.by_key.values()
     }
 
-    /// The peer with this key, expired or not. To decide on access use [`Peers::check`].
+    /// The peer with this key, expired or not. To decide on access use [`TrustedPeers::check`].
     #[must_use]
     pub fn get(&self, fingerprint: Fingerprint) -> Option<&Peer> {
         self.by_key.get(&fingerprint)
@@ -281,8 +281,8 @@ impl PeersFile {
         Arc::clone(&self.peers)
     }
 
-    /// Reads the file again if it was replaced; returns whether its contents have changed. After `true` check
-    /// the open sessions (`Session::recheck`). After an error the old contents stay in force.
+    /// Reads the file again if it was replaced, and returns whether its contents have changed. If so, recheck the open
+    /// sessions (`LinkSession::recheck`). After an error the old contents stay in force.
     pub fn maybe_reload(&mut self) -> Result<bool, PeersError> {
         let stamp = self.file.stamp()?;
         if stamp.is_some() && stamp == self.stamp {

@@ -21,7 +21,7 @@ impl SharedFile {
         Ok(Self { file: Guarded::at(path)?, secrecy: Secrecy::Secret, stamp: None })
     }
 
-    /// Empty if the file is missing.
+    /// Reads the text, which is empty if the file is missing.
     fn read(&self) -> Result<String, GuardError> {
         let bytes = self.file.read(self.secrecy, PEERS_BYTES_MAX)?.unwrap_or_default();
         Ok(String::from_utf8_lossy(&bytes).into_owned())

@@ -9,9 +9,9 @@ use thiserror::Error;
 #[error("{}:{line}:{column}: {what}", shown(.path))]
 pub struct TextError {
     pub path: PathBuf,
-    /// Its line, from 1.
+    /// Line number, from 1.
     pub line: usize,
-    /// Its column in bytes, from 1.
+    /// Column in bytes, from 1.
     pub column: usize,
     pub what: String,
 }

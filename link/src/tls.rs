@@ -67,7 +67,7 @@ impl Admission {
         Self { keys: Keys::Any(role), joiners: false }
     }
 
-    /// Accepts unknown keys too, as [`crate::Party::Joiner`], who may only send a join request. A key that is
+    /// Also accepts unknown keys, as [`crate::FrameSender::Joiner`], who may only send a join request. A key that is
     /// listed but expired, or has another role, stays refused.
     #[must_use]
     pub fn or_joiners(mut self, joiners: bool) -> Self {
@@ -119,7 +119,7 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
-    /// With this key pair.
+    /// Builds the TLS configuration for this key pair.
     ///
     /// # Errors
     /// When the TLS library rejects the key, which would be a bug in dc.

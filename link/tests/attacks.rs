@@ -1,4 +1,4 @@
-//! What an attacker can do from outside: wrong keys, wrong protocols, slow and many connections, recorded bytes.
+//! Tests against hostile peers: wrong keys, wrong protocols, slow and many connections, and replayed bytes.
 
 #![allow(clippy::unwrap_used)]
 
@@ -44,7 +44,7 @@ fn who_is_not_trusted_is_told_so_and_nothing_of_it_is_decoded() {
         assert!(told.contains(&format!("does not accept this side's key {key}")), "{told}");
         assert!(server.identity().is_none() && !server.is_up());
     }
-    // Its own key, as if its messages were reflected.
+    // The scheduler's own key, as if its messages were reflected.
     let (theirs, _, server) = meet(cluster.dialled_by(&cluster.scheduler), cluster.server());
     assert_eq!(theirs, Some(Refused::Own(cluster.scheduler.fingerprint()).into()));
     assert!(server.identity().is_none());
@@ -62,7 +62,7 @@ fn a_known_key_in_another_role_is_refused_both_ways() {
     let (_, ours, server) = meet(cluster.dialled_by(&submit), cluster.server());
     assert!(matches!(ours, Some(LinkError::Refused(Refused::Role { role: Role::Submit, .. }))), "{ours:?}");
     assert!(server.identity().is_none());
-    // It is not accepted as a joiner either, because its key is known; the same holds for an expired key.
+    // A known key is not accepted as a joiner either, nor is an expired one.
     for (endpoint, joiners) in [(&submit, true), (&cluster.expired, true)] {
         let admission = cluster.admits().or_joiners(joiners);
         let server = Session::accept(&cluster.scheduler, admission, settings(), 0, TODAY).unwrap();

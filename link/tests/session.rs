@@ -183,7 +183,7 @@ fn the_queue_is_bounded_and_says_so_before_it_is_full() {
         matches!(error, SendError::Full { queued_bytes } if queued_bytes <= max && queued_bytes + 100_005 > max)
     );
     assert_eq!(sent, max / 100_005);
-    // It stays congested until a quarter is left.
+    // The queue stays congested until a quarter is left.
     let mut wire = Trickle::new(Vec::new(), 0);
     while a.is_congested() {
         assert!(a.queued_bytes() > max / 4);
@@ -281,7 +281,7 @@ fn deadlines_go_by_the_callers_clock() {
     scheduler.on_bytes(&bytes[20_000..120_000], 59 * S).unwrap();
     assert_eq!(scheduler.deadline_ns(), Some(119 * S));
 
-    // A side that accepts no bytes is given up; the time counts from when there was something to send.
+    // A peer that accepts no bytes times out, counted from when there was something to send.
     let (mut a, mut b) = local_pair();
     pump(&mut a, &mut b, 0).unwrap();
     let mut full = Trickle::new(Vec::new(), 0);
@@ -304,7 +304,7 @@ fn a_peer_that_is_no_longer_trusted_is_dropped() {
     let error = scheduler.recheck(&cluster.peers.peers(), TODAY).unwrap_err();
     assert_eq!(error, Refused::Unknown(cluster.node.fingerprint()).into());
     assert_eq!(scheduler.next_event(), Err(error));
-    // Its last message tells the other side, and frames queued for it are no longer sent.
+    // The session's last message notifies the other side, and queued frames are no longer sent.
     node.on_bytes(&written(&mut scheduler, 0), 0).unwrap();
     let told = node.next_event().unwrap_err();
     assert!(matches!(&told, LinkError::Alert { own, .. } if *own == cluster.node.fingerprint()), "{told}");

@@ -21,7 +21,7 @@ pub fn copy(from: &Path, to: &Path) -> Result<(), Error> {
     }
 }
 
-/// Checks all pages and indexes. Gives the highest job number; 0 if there is none.
+/// Checks all pages and indexes of the database. Returns the highest job id, or 0 if there are no jobs.
 pub fn check(path: &Path) -> Result<u64, Error> {
     let connection = open(path)?;
     let verdict: String = connection.query_row("PRAGMA integrity_check(1)", [], |row| row.get(0))?;

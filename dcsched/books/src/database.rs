@@ -1,6 +1,6 @@
 //! The SQLite file of ended jobs. Statements are built from constants alone; every value is a bound parameter.
 //!
-//! It uses a rollback journal, not WAL, so that a query needs no disk space.
+//! The database uses a rollback journal, not WAL, so that a query needs no disk space.
 
 use dc_model::cluster::books::{Entry, NOT_ENDED, PAGE_JOBS, Query, Row, Sum};
 use rusqlite::types::Value;
@@ -12,7 +12,7 @@ use thiserror::Error;
 
 /// SQLite's `user_version` of this schema. Version 1 lacks the columns beyond [`Row::FIRST`].
 const VERSION: i64 = 2;
-/// The most sums of a report.
+/// Maximum number of rows in a usage report.
 const SUMS_MAX: usize = 50_000;
 
 const INDEXES: &str = "
@@ -33,7 +33,8 @@ pub enum Error {
     TooManySums,
 }
 
-/// Writes entries durably, all or none; creates the file if it is missing. Entries that it has are skipped.
+/// Writes entries durably in one transaction, and creates the file if it is missing. Skips entries that are already
+/// stored.
 pub fn write(path: &Path, entries: impl IntoIterator<Item = Entry>) -> Result<(), Error> {
     File::options().create(true).append(true).mode(0o600).open(path)?;
     let mut connection = open(path)?;
@@ -66,7 +67,7 @@ pub(crate) fn has_table(connection: &Connection) -> Result<bool, Error> {
     }
 }
 
-/// Name, type and empty value.
+/// A column's name, SQL type and default value.
 type Column = (&'static str, &'static str, &'static str);
 
 fn columns() -> impl Iterator<Item = Column> {
@@ -74,7 +75,7 @@ fn columns() -> impl Iterator<Item = Column> {
     numbers.chain(Entry::TEXTS.iter().map(|name| (*name, "TEXT", "''")))
 }
 
-/// All columns for a statement; the `missing` ones as their empty values.
+/// Lists all columns for an SQL statement. Each `missing` column is replaced by its default value.
 fn names(missing: &[Column]) -> String {
     columns().map(|it| if missing.contains(&it) { it.2 } else { it.0 }).collect::<Vec<_>>().join(", ")
 }
@@ -114,7 +115,7 @@ fn insert(
     Ok(())
 }
 
-/// The file together with the entries that it may lack.
+/// Queries the accounting database together with the recent entries that may be unwritten.
 #[derive(Debug)]
 pub struct View(Connection);
 
@@ -133,7 +134,7 @@ impl View {
         Ok(Self(connection))
     }
 
-    /// The first [`PAGE_JOBS`] jobs, in the order of their ends.
+    /// Returns the first [`PAGE_JOBS`] matching jobs, ordered by end time.
     pub fn jobs(&self, query: &Query) -> Result<Vec<Entry>, Error> {
         let (selected, values) =
             select([&names(&missing_columns(&self.0)?), &names(&[])], query, "submitted_ms");
@@ -177,7 +178,8 @@ impl View {
     }
 }
 
-/// The statement that selects a query's jobs from both tables, and its parameters. `columns`: of each table.
+/// Builds the statement that selects a query's jobs from both tables, and its parameters. `columns` has one list per
+/// table.
 fn select(columns: [&String; 2], query: &Query, until: &'static str) -> (String, Vec<Value>) {
     let mut values =
         query.from.into_iter().chain([query.until_ms.min(NOT_ENDED)]).map(number).collect::<Vec<_>>();
@@ -188,8 +190,8 @@ fn select(columns: [&String; 2], query: &Query, until: &'static str) -> (String,
     };
     let numbers = |list: &[u64]| list.iter().copied().map(number).collect();
     let texts = |list: &[String]| list.iter().cloned().map(Value::Text).collect();
-    // A unary plus keeps SQLite from choosing the column's index. Later pages go by the order of ends: by
-    // their numbers, each page would sort all tasks of an array again.
+    // A unary plus keeps SQLite from choosing the column's index. Later pages use the end-time index: with the id
+    // index, each page would sort all tasks of an array again.
     let (plus, by_end) = if query.ids.is_empty() || query.from[1] > 0 { ("", "+") } else { ("+", "") };
     let mut terms =
         vec![format!("({plus}ended_ms, {plus}id, {plus}position) >= (?1, ?2, ?3) AND {plus}{until} < ?4")];

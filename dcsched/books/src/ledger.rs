@@ -1,5 +1,5 @@
-//! Adds up the usage of jobs from the journal's records. Pure: a replay ends in the same state, wherever the
-//! journal was cut. docs/books.md has the table.
+//! Adds up the usage of jobs from the journal's records. The ledger does no I/O, and a replay ends in the same state
+//! wherever the journal was cut. See the table in docs/books.md.
 
 use crate::note::{Clock, Note, Used};
 use dc_model::cluster::books::{Entry, NOT_ENDED};
@@ -14,12 +14,12 @@ use std::sync::Arc;
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Running {
     pub since: Tick,
-    /// It was launched right after another subtask of its rank: in an MPI job they are one process.
+    /// The attempt was launched right after another subtask of its rank: in an MPI job they are one process.
     pub shares_rank: bool,
     pub used: Option<Used>,
 }
 
-/// The usage of a job that has begun.
+/// Usage accumulated by a job that has started.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 struct Tab {
     started_ms: u64,
@@ -28,7 +28,7 @@ struct Tab {
     elapsed_us: u64,
     held_cores: u64,
     held_us: u64,
-    /// Core time of its ended steps.
+    /// Core time of the job's ended steps.
     steps_ms: u64,
     cores_max: u64,
     restarts: u64,
@@ -40,7 +40,7 @@ struct Tab {
 }
 
 impl Tab {
-    /// `elapsed_us` and `held_us` at this time.
+    /// Returns `elapsed_us` and `held_us` as of `now`.
     fn at(&self, now: Tick) -> (u64, u64) {
         let us = if self.counted == 0 { 0 } else { now.saturating_sub(self.counted) / 1000 };
         (self.elapsed_us.saturating_add(us), self.held_us.saturating_add(us.saturating_mul(self.held_cores)))
@@ -62,9 +62,9 @@ pub struct Ledger {
     /// Submission times of the jobs that have not ended.
     submitted_ms: BTreeMap<u64, u64>,
     tabs: BTreeMap<u64, Tab>,
-    /// Ended jobs that the database may lack, oldest first.
+    /// Entries of ended jobs that may be missing from the database, oldest first.
     closed: VecDeque<Arc<Entry>>,
-    // These two last until the next decision, so snapshots do not have them.
+    // These two fields live only until the next decision, so snapshots omit them.
     closing: Vec<Entry>,
     launched: Option<(u64, Rank)>,
 }
@@ -138,7 +138,7 @@ impl Ledger {
         }
     }
 
-    /// Moves the times before a gap of the axis, and the dates after it.
+    /// Corrects a clock error at a gap in the time axis: shifts the ticks before the gap and the dates after it.
     fn correct(&mut self, until: Tick, error_ns: i64) {
         let Clock { tick, unix_ms } = self.clock;
         if tick >= until {
@@ -203,7 +203,7 @@ impl Ledger {
         }
     }
 
-    /// Counts a job's time up to the clock, and from there on.
+    /// Advances a job's time counters to the ledger's clock, and keeps them running from there.
     fn count(&mut self, job: u64) -> &mut Tab {
         let tab = self.tabs.entry(job).or_default();
         (tab.elapsed_us, tab.held_us) = tab.at(self.clock.tick);
@@ -214,7 +214,7 @@ impl Ledger {
         tab
     }
 
-    /// A job's usage so far. `parent`: the script that it is a step of, or 0.
+    /// Returns a job's usage so far. `parent` is the job script if the job is a step, otherwise 0.
     #[must_use]
     pub fn entry(&self, id: u64, parent: u64, now: Tick) -> Entry {
         let unused = Tab::default();
@@ -264,13 +264,13 @@ impl Ledger {
         self.tabs.get(&job).into_iter().flat_map(|tab| &tab.nodes).copied()
     }
 
-    /// Whether a job's time counts.
+    /// Whether the job's time is being counted.
     #[must_use]
     pub fn is_running(&self, job: u64) -> bool {
         self.tabs.get(&job).is_some_and(|tab| tab.counted > 0)
     }
 
-    /// Whether the time of any job counts.
+    /// Whether any job's time is being counted.
     #[must_use]
     pub fn has_running(&self) -> bool {
         self.tabs.values().any(|tab| tab.counted > 0)
@@ -281,7 +281,7 @@ impl Ledger {
         self.tabs.keys().copied()
     }
 
-    /// Ended jobs that the database may lack, oldest first.
+    /// Entries of ended jobs that may be missing from the database, oldest first.
     #[must_use]
     pub fn closed(&self) -> &VecDeque<Arc<Entry>> {
         &self.closed

@@ -6,7 +6,7 @@ const SUBTASK: SubtaskId = SubtaskId(0);
 const USED: Used =
     Used { core_us: 8_000_000, cpu_us: 6_000_000, peak_bytes: 500, lost_us: 3_000_000, cells: 70 };
 
-/// Passes every note through its bytes, and the state through a snapshot after every decision.
+/// A ledger that round-trips every record through its encoding, and its state through a snapshot after every decision.
 #[derive(Default)]
 struct Books(Ledger);
 

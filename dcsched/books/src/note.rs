@@ -1,4 +1,5 @@
-//! The journal records of accounting. They stand between the scheduler's decisions and change none of them.
+//! The accounting records in the scheduler's journal. They are interleaved with the scheduler's decisions and affect
+//! none of them.
 
 use dc_model::cluster::books::Entry;
 use dc_model::codec::{DecodeError, ToEnd, Variants};
@@ -6,10 +7,10 @@ use dc_model::stored::Stored;
 use dc_model::{SubtaskId, Tick, layouts};
 use std::ops::RangeInclusive;
 
-/// Journal record types of the accounting notes.
+/// Journal record types used for accounting.
 pub const KINDS: RangeInclusive<u16> = 55..=60;
 
-/// Durations are taken from `tick`, which never jumps; dates from `unix_ms`.
+/// A reading of both clocks. Durations are taken from `tick`, which never jumps; dates from `unix_ms`.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Clock {
     pub tick: Tick,
@@ -24,7 +25,7 @@ pub struct Used {
     pub peak_bytes: u64,
     /// The part of `core_us` after the last checkpoint; it counts only if the attempt does not succeed.
     pub lost_us: u64,
-    /// They count only if the attempt succeeds.
+    /// Cells computed; counted only if the attempt succeeds.
     pub cells: u64,
 }
 
@@ -42,15 +43,15 @@ impl Used {
 pub enum Note {
     /// The time of the records that follow.
     Clock(Clock),
-    /// Takes effect with the decision that ends the attempt.
+    /// An attempt's usage. Takes effect with the decision that ends the attempt.
     Used { job: u64, subtask: SubtaskId, used: Used },
     /// From here on the job is charged for these cores, whether ranks run on them or not.
     Holds { job: u64, cores: u32 },
-    /// Takes effect with the decision that ends the job, or the attempt of an array's task.
+    /// Final accounting entries. Take effect with the decision that ends the job, or the attempt of an array task.
     Closing(Vec<Entry>),
     /// The entry of a task that was cancelled by an earlier decision, and has ended since. Only earlier releases wrote it.
     Cancelled { subtask: SubtaskId, entry: Box<Entry> },
-    /// The database has this many more of the closed entries, oldest first.
+    /// This many more entries of ended jobs, oldest first, were written to the database.
     Booked { count: u32 },
 }
 
@@ -68,7 +69,7 @@ layouts! { Stored;
 }
 
 impl Note {
-    /// Its record type and payload.
+    /// Returns the journal record type and payload.
     #[must_use]
     pub fn encode(&self) -> (u16, Vec<u8>) {
         Stored::to_payload(self)

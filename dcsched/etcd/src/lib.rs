@@ -15,17 +15,16 @@ use thiserror::Error;
 use ureq::Agent;
 use ureq::config::AutoHeaderValue;
 
-/// The longest answer that is read.
 const ANSWER_BYTES_MAX: u64 = 1 << 30;
-/// The longest text of etcd in an error.
+/// Maximum length of etcd's own text in an error message.
 const REASON_CHARS_MAX: usize = 200;
 
-/// One line. A transaction that ends with an error may have been applied, or may still be.
+/// A failed etcd call, described in one line. A failed transaction may have been applied, or may still be.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[error("{0}")]
 pub struct Error(String);
 
-/// etcd's words for a write that its space alarm refuses, from 3.4 to 3.7.
+/// etcd's message, in versions 3.4 to 3.7, for a write that its space alarm refuses.
 const NO_SPACE: &str = "database space exceeded";
 const NO_GATEWAY: &str = "it does not serve /v3/";
 
@@ -55,14 +54,14 @@ pub struct Etcd {
     agent: Agent,
     /// HOST:PORT of each member.
     endpoints: Vec<String>,
-    /// The index of the endpoint in use.
+    /// Index into `endpoints`.
     current: usize,
-    /// That endpoint has served a request that had no user, so etcd's own users and roles are off.
+    /// The current endpoint has served a request without a user, so etcd's own users and roles are off.
     needs_no_user: bool,
 }
 
 impl Etcd {
-    /// Reads the credentials; connects with the first call.
+    /// Reads the credentials. The first call connects.
     pub fn new(endpoints: Vec<String>, credentials: &Credentials<'_>) -> Result<Self, Error> {
         let config = Agent::config_builder()
             .tls_config(credentials.read()?)
@@ -141,8 +140,8 @@ impl Etcd {
         let request = self.agent.post(url).config().timeout_global(Some(timeout)).build();
         // With this header a member without a leader answers at once.
         let request = request.header("Grpc-Metadata-hasleader", "true");
-        // By an Accept header etcd knows that the certificate it sees is its gateway's, and names no user. It logs a
-        // warning for each such request, so the header is left out where users are known to make no difference.
+        // With an Accept header etcd knows that the certificate it sees is its gateway's, and assumes no user. It logs
+        // a warning for each such request, so the header is omitted once authentication is known to be off.
         let request = if self.needs_no_user { request } else { request.header("Accept", "application/json") };
         let mut response = request.send(body.to_string()).map_err(failed)?;
         let bytes =

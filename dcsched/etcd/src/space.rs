@@ -5,17 +5,17 @@ use crate::{Error, Etcd};
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// A member has room if a tenth of its quota is free, or this much.
+/// A member has enough space if this many bytes, or a tenth of its quota, are free.
 const ROOM_BYTES: f64 = (16 << 20) as f64;
 
-/// Reads a member's page of metrics: before 3.6 no other answer has its quota.
+/// Decides from a member's metrics page whether it has enough space. Before etcd 3.6 no other response has the quota.
 fn has_room(metrics: &str) -> Option<bool> {
     let value = |name: &str| {
         metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse::<f64>().ok())
     };
     let (size, quota) =
         (value("etcd_mvcc_db_total_size_in_bytes")?, value("etcd_server_quota_backend_bytes")?);
-    // A negative quota is none.
+    // A negative quota means unlimited.
     Some(quota < 0.0 || quota - size >= ROOM_BYTES.min(quota / 10.0))
 }
 
@@ -31,8 +31,8 @@ impl Etcd {
         self.space_alarms(timeout).map(|alarms| !alarms.is_empty())
     }
 
-    /// Disarms the space alarms, and no others, if all members that answer have room; gives whether it did. A full
-    /// member that has not answered raises the alarm again when it applies a write.
+    /// Disarms the space alarms, and no others, if all members that answer have enough space. Returns whether it did. A
+    /// full member that has not answered raises the alarm again when it applies a write.
     pub fn disarm_if_room(&mut self, timeout: Duration) -> Result<bool, Error> {
         let alarms = self.space_alarms(timeout)?;
         if alarms.is_empty() {

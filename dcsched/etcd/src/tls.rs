@@ -1,4 +1,4 @@
-//! The files for TLS, in PEM.
+//! Loads the PEM files for TLS connections to etcd.
 
 use crate::Error;
 use rustls::pki_types::PrivateKeyDer;
@@ -9,7 +9,7 @@ use std::sync::Arc;
 use ureq::tls::{Certificate, ClientCert, PemItem, PrivateKey, RootCerts, TlsConfig, parse_pem};
 
 pub struct Credentials<'a> {
-    /// The only authorities that are trusted.
+    /// The only certificate authorities that are trusted.
     pub ca: &'a Path,
     pub certificate: &'a Path,
     pub key: &'a Path,
@@ -23,7 +23,7 @@ impl Credentials<'_> {
         };
         let chain = certificates(self.certificate)?;
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        // ureq panics at its first connection if these do not fit.
+        // ureq panics at its first connection if key and certificate do not match.
         let ders = chain.iter().map(|it| it.der().to_vec().into()).collect();
         CertifiedKey::from_der(ders, der, &provider).map_err(|error| {
             Error(format!(

@@ -4,14 +4,14 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
-/// Holds if the key has this value; with `None`, if the key is missing.
+/// The condition of a transaction: the key has this value, or is missing if `value` is `None`.
 #[derive(Clone, Copy, Debug)]
 pub struct Guard<'a> {
     pub key: &'a str,
     pub value: Option<&'a [u8]>,
 }
 
-/// A range of keys includes `from` and excludes `to`.
+/// One operation of an etcd transaction. Key ranges include `from` and exclude `to`.
 #[derive(Clone, Copy, Debug)]
 pub enum Op<'a> {
     Get(&'a str),
@@ -43,7 +43,7 @@ pub struct Pair {
 pub struct Reply {
     pub guard_held: bool,
     pub revision: u64,
-    /// For each operation, what it has read.
+    /// The keys and values read, for each operation.
     pub read: Vec<Vec<Pair>>,
 }
 

@@ -36,7 +36,7 @@ pub enum Unreadable {
     Member(String),
     #[error("it cannot be read: {0}")]
     Read(io::Error),
-    /// A member could not be written.
+    /// An extracted file could not be written.
     #[error(transparent)]
     File(#[from] FileError),
 }
@@ -51,7 +51,7 @@ impl From<io::Error> for Unreadable {
     }
 }
 
-/// Whether an archive may have a file of this name. No such name leads out of a directory.
+/// Whether an archive may contain a file of this name. No allowed name escapes the target directory.
 pub fn is_member(name: &str) -> bool {
     match name.split('/').collect::<Vec<_>>()[..] {
         [BOOKS | KEY | PEERS | TOKENS | CONFIG] | ["client", KEY] => true,
@@ -79,7 +79,7 @@ impl<S: Write> Write for Hashed<'_, S> {
     }
 }
 
-/// The checksum's text, padded with zeros to so many blocks.
+/// Returns the checksum as text, padded with zeros to `blocks` tar blocks.
 fn checksum(hash: &RefCell<Xxh3>, blocks: usize) -> Vec<u8> {
     let mut bytes = format!("{:032x}\n", hash.borrow().digest128()).into_bytes();
     bytes.resize(blocks * BLOCK_BYTES, 0);
@@ -114,7 +114,7 @@ pub fn write(out: impl Write, taken_s: u64, dir: &Path, names: &[String]) -> io:
     tar.into_inner()?.flush()
 }
 
-/// Passes each file to `take`, and gives the backup's time. The files are verified only once this returns.
+/// Passes each archived file to `take`, and returns the backup's time. The files are verified only once this returns.
 pub fn read(
     source: impl Read,
     mut take: impl FnMut(&str, &mut dyn Read) -> io::Result<()>,

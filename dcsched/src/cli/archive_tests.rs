@@ -1,4 +1,4 @@
-//! The archive's bytes are stable, and no change to them goes unnoticed.
+//! Tests that the backup archive's format is stable and that any corruption is detected.
 
 use super::*;
 

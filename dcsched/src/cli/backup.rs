@@ -1,5 +1,5 @@
-//! `dcsched backup`: copies a scheduler's files into a temporary directory, verifies them there, and writes
-//! them as an archive. It does not talk to the scheduler, which may be running.
+//! `dcsched backup`: copies a scheduler's files into a temporary directory, verifies them there, and writes them as an
+//! archive. The scheduler may be running, and is not contacted.
 
 use super::archive::{self, BOOKS, CONFIG, KEY, PEERS, TOKENS};
 use super::place::{Place, PlaceArgs};
@@ -74,7 +74,7 @@ pub fn run(args: &Args, out: &mut dyn Write) -> Result<u8, Failed> {
     Ok(exit::OK)
 }
 
-/// Makes new files private, and turns a limit on file sizes into an error, after which they are removed.
+/// Makes new files private, and turns the file size limit into a write error, so that partial files are removed.
 pub fn prepare_writing() -> Result<(), Failed> {
     umask(Mode::S_IRWXG | Mode::S_IRWXO);
     Ok(SigSet::from(Signal::SIGXFSZ).thread_block()?)
@@ -84,7 +84,7 @@ pub fn since_1970(time: SystemTime) -> Duration {
     time.duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
-/// Begins the archive's file; `None` for standard output.
+/// Creates the archive file. Returns `None` for standard output.
 fn target(path: &Path, place: &Place) -> Result<Option<NewFile>, Failed> {
     if path == Path::new("-") {
         if io::stdout().is_terminal() {
@@ -98,17 +98,17 @@ fn target(path: &Path, place: &Place) -> Result<Option<NewFile>, Failed> {
         return Err(Failed::own(format!("{} is in the state directory: name a file elsewhere", shown(path))));
     }
     let file = NewFile::at_target(path)?;
-    // It would inherit the mode of a file that it replaces.
+    // The archive would otherwise inherit the mode of the file that it replaces.
     fchmod(file.begun()?, Mode::S_IRUSR | Mode::S_IWUSR)
         .map_err(|errno| FileError::os(Op::Mode, path, errno))?;
     Ok(Some(file))
 }
 
-/// Copies all that belongs in a backup; gives the names below `stage`.
+/// Copies all files of a backup to `staging_dir`, and returns their relative names.
 fn collect(place: &Place, stage: &Path) -> Result<Vec<String>, Failed> {
     let dir = Dir::open(stage)?;
     dcsched_store::copy(&place.state, &dir)?;
-    // After the journal, so that the books have every job that the journal calls booked.
+    // Copied after the journal, so that the database has every job that the journal records as written.
     if exists(&place.books)? {
         dcsched_books::backup::copy(&place.books, &stage.join(BOOKS)).map_err(|error| {
             let (from, to) = (shown(&place.books), shown(stage));
@@ -133,7 +133,7 @@ fn collect(place: &Place, stage: &Path) -> Result<Vec<String>, Failed> {
     Ok(names)
 }
 
-/// The names that keys made by `init --nodes` would have.
+/// Lists the relative paths at which `init --nodes` would have created keys.
 fn member_keys(state: &Path) -> Result<Vec<String>, FileError> {
     let nodes = match Dir::open(state)?.subdir("nodes") {
         Err(error) if error.is_not_found() => Vec::new(),
@@ -151,7 +151,7 @@ pub fn exists(path: &Path) -> Result<bool, FileError> {
     path.try_exists().map_err(|error| FileError::io(Op::Stat, path, error))
 }
 
-/// Copies a regular file as [`create`] writes one; a symbolic link is not followed.
+/// Copies a regular file with [`create_private_file`]. Does not follow a symbolic link.
 pub fn copy_file(from: &Path, to: &Path) -> Result<(), FileError> {
     let (dir, name) = Dir::parent_on(Arc::new(Linux), from)?;
     let mut file = File::from(dir.open_file(name)?.into_fd());

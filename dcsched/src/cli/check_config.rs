@@ -1,4 +1,4 @@
-//! `dcsched --check-config`: reads dc.toml, and prints what is in force.
+//! `dcsched --check-config`: reads dc.toml and prints the effective settings.
 
 use super::{Failed, place};
 use dc_model::exit;
@@ -6,7 +6,7 @@ use dc_spool::files::shown;
 use std::io::Write;
 use std::path::Path;
 
-/// Prints it as a file; a file with mistakes is an error that names each.
+/// Prints the effective settings as TOML. For an invalid file, returns an error that lists every mistake.
 pub fn run(named: Option<&Path>, out: &mut dyn Write) -> Result<u8, Failed> {
     let config = place::load(named)?;
     match &config.file {

@@ -17,7 +17,7 @@ pub struct Args {
     dir: PathBuf,
 }
 
-/// Prints the journal; at a damage, all records before it and then the error.
+/// Prints the journal. If it is damaged, prints all records before the damage and then the error.
 pub fn run(args: &Args, out: &mut dyn Write) -> Result<u8, Failed> {
     let format = if args.json { DumpFormat::Json } else { DumpFormat::Text };
     let tail = dcsched_store::dump(&args.dir, &records::describe, format, out)??;

@@ -56,7 +56,8 @@ pub fn run(args: Args, out: &mut dyn Write) -> Result<u8, Failed> {
     }
 }
 
-/// Watches the head for up to a takeover time: only its change shows that the leader lives.
+/// Lists the members. Watches the log head for up to one takeover time: only a change there shows that the leader is
+/// alive.
 fn status(member: &mut Member, out: &mut dyn Write) -> Result<u8, Failed> {
     let timing = member.timing;
     let mut read = || persist(|| member.log.overview()).map_err(Failed::own);

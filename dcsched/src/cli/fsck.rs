@@ -1,11 +1,11 @@
-//! `dcsched fsck`: what a state directory holds, and whether all that was acknowledged is there.
+//! `dcsched fsck`: lists the contents of a state directory and checks that all acknowledged records are intact.
 
 use super::{Failed, say};
 use dc_model::exit;
 use std::io::Write;
 use std::path::PathBuf;
 
-/// Something that was acknowledged is damaged.
+/// Exit status when acknowledged data is damaged.
 const DAMAGED: u8 = 1;
 
 #[derive(clap::Args, Debug)]
@@ -18,7 +18,7 @@ pub struct Args {
     dir: PathBuf,
 }
 
-/// Checks it; with `--repair` repairs it afterwards, and says each thing that was done.
+/// Checks the state directory. With `--repair`, repairs it afterwards and prints each step.
 pub fn run(args: &Args, out: &mut dyn Write) -> Result<u8, Failed> {
     let report = dcsched_store::check(&args.dir)?;
     write!(out, "{report}")?;

@@ -9,7 +9,7 @@ use dcsched_store::{ClusterUuid, StoreError};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-/// The most nodes whose keys are made at once.
+/// Maximum number of nodes for `--nodes`.
 const NODES_MAX: usize = 4096;
 
 #[derive(clap::Args, Debug)]
@@ -81,7 +81,7 @@ fn user() -> String {
         .map_or_else(String::new, |user| user.name)
 }
 
-/// Prints the next steps: nodes join by tokens.
+/// Prints how to add nodes with join tokens.
 fn next(place: &Place, is_named: bool, out: &mut dyn Write) -> std::io::Result<()> {
     let state = if is_named { format!(" --state {}", quoted(&place.state)) } else { String::new() };
     writeln!(out, "next, here:       dcsched token{state}")?;
@@ -89,7 +89,7 @@ fn next(place: &Place, is_named: bool, out: &mut dyn Write) -> std::io::Result<(
     writeln!(out, "or, by hand:      dcd keygen, then here: dcsched trust{state} node NAME FINGERPRINT")
 }
 
-/// Prints what dc.toml must say to find the keys, all of which exist.
+/// Prints the dc.toml settings that point to the generated keys.
 fn one_user(keys: &OneUser, place: &Place, out: &mut dyn Write) -> std::io::Result<()> {
     let written = |path: &Path| format!("{:?}", path.to_string_lossy());
     let state = std::path::absolute(&place.state).unwrap_or_else(|_| place.state.clone());
@@ -102,7 +102,6 @@ fn one_user(keys: &OneUser, place: &Place, out: &mut dyn Write) -> std::io::Resu
     Ok(())
 }
 
-/// Quotes a path for a shell.
 fn quoted(path: &Path) -> String {
     let text = path.to_string_lossy();
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '/' | '.' | '-' | '_');

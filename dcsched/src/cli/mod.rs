@@ -1,4 +1,4 @@
-//! The command line of dcsched: which subcommands there are, how they end, and what their errors look like.
+//! The command line of dcsched: subcommands, exit statuses and error output.
 
 mod archive;
 mod backup;
@@ -84,15 +84,15 @@ enum Command {
     Mail(mail::Args),
 }
 
-/// Reads the arguments, or ends.
+/// Parses the command line.
 ///
 /// # Errors
-/// The status to end with; everything is said.
+/// Returns the exit status once the message has been printed.
 pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Cli, ExitCode> {
     dc_command::parse(NAME, args)
 }
 
-/// Runs the subcommand; gives the program's exit status.
+/// Runs the subcommand and returns the program's exit status.
 pub fn run(cli: Cli) -> ExitCode {
     let mut out = BufWriter::new(io::stdout());
     let ended = match cli.command {
@@ -120,7 +120,7 @@ pub fn run(cli: Cli) -> ExitCode {
     dc_command::end(NAME, &mut out, ended)
 }
 
-/// A line for people, to standard error.
+/// Prints one line for the user to stderr.
 fn say(line: &str) {
     dc_command::say(NAME, line);
 }

@@ -1,4 +1,4 @@
-//! Where the scheduler's files are: as dc.toml says, or below a state directory that was named.
+//! Locates the scheduler's files, from dc.toml or from a state directory given on the command line.
 
 use super::Failed;
 use dc_config::{Config, Surroundings, Users};
@@ -24,11 +24,11 @@ pub struct Place {
     pub books: PathBuf,
     /// The dc.toml that names these files.
     pub config: Option<PathBuf>,
-    /// Where that configuration sends backups.
+    /// The backup destination in dc.toml.
     pub backup: Option<dc_config::Destination>,
-    /// Where that configuration's scheduler answers.
+    /// The scheduler's addresses in dc.toml.
     pub addresses: Vec<dc_config::Place>,
-    /// Known only if this is the scheduler that dc.toml names.
+    /// Set only if these paths belong to the scheduler in dc.toml.
     pub says: Option<Says>,
 }
 
@@ -48,7 +48,7 @@ impl Says {
 }
 
 impl Place {
-    /// The files below a state directory.
+    /// Returns the default paths inside a state directory.
     pub fn below(state: &Path) -> Self {
         let at = |name: &str| state.join(name);
         let (key, peers, tokens) = (at("key"), at("peers"), at("tokens"));
@@ -65,7 +65,6 @@ impl Place {
         }
     }
 
-    /// The files that a configuration names.
     pub fn of(config: &Config) -> Self {
         let it = config.scheduler.clone();
         let says = Some(Says::of(config));
@@ -84,14 +83,14 @@ impl Place {
 }
 
 impl PlaceArgs {
-    /// The files that the arguments name. Root continues as the user who owns the state.
+    /// Resolves the paths. If run as root, switches to the user who owns the state.
     pub fn place(&self) -> Result<Place, Failed> {
         let place = self.find()?;
         dc_link::become_owner(&place.state)?;
         Ok(place)
     }
 
-    /// The same files, without a change of user.
+    /// Resolves the paths without changing the user.
     pub fn find(&self) -> Result<Place, Failed> {
         Ok(match &self.state {
             Some(state) => {
@@ -109,7 +108,7 @@ fn is_same(a: &Path, b: &Path) -> bool {
     matches!((a.canonicalize(), b.canonicalize()), (Ok(a), Ok(b)) if a == b)
 }
 
-/// Reads the named configuration file, or else the one that is found.
+/// Reads the given configuration file, or else the default one.
 pub fn load(named: Option<&Path>) -> Result<Config, Failed> {
     let surroundings = Surroundings::of_environment();
     Ok(match named {

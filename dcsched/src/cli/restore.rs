@@ -1,5 +1,5 @@
-//! `dcsched restore`: makes an older state safe to run. The cluster went on after that state was taken, so its
-//! next epochs, job numbers and attempt numbers may have been used, and its jobs may have run.
+//! `dcsched restore`: makes an older state safe to run. The cluster kept running after the backup, so the next epochs,
+//! job ids and attempt numbers may have been used, and its jobs may have run.
 
 use super::backup::{exists, prepare_writing, since_1970};
 use super::place::{Place, PlaceArgs};
@@ -24,7 +24,7 @@ const ATTEMPTS_SKIPPED: u64 = 1000;
 /// Limits that leave numbers for later restores.
 const JOBS_SKIPPED_MAX: u64 = 1_000_000_000_000;
 const ATTEMPTS_SKIPPED_MAX: u64 = 100_000_000;
-/// How long an old scheduler's address may take to answer.
+/// Timeout for probing whether an old scheduler still listens.
 const PATIENCE: Duration = Duration::from_secs(2);
 
 #[derive(clap::Args, Debug)]
@@ -78,7 +78,7 @@ pub fn run(args: &Args, out: &mut dyn Write) -> Result<u8, Failed> {
     Ok(exit::OK)
 }
 
-/// The state stays as it was, since the log in etcd has all that happened since.
+/// Restores a standby. Nothing is skipped or held, because the log in etcd has all later records.
 fn as_standby(
     place: &Place,
     source: Option<(String, Box<dyn Read>)>,
@@ -102,7 +102,7 @@ fn as_standby(
     Ok(exit::OK)
 }
 
-/// The archive, with its name for messages.
+/// Opens the archive and returns it with its name for messages.
 fn open(path: &Path) -> Result<(String, Box<dyn Read>), Failed> {
     if path != Path::new("-") {
         let file = File::open(path).map_err(|error| FileError::io(Op::Open, path, error))?;
@@ -114,7 +114,7 @@ fn open(path: &Path) -> Result<(String, Box<dyn Read>), Failed> {
     Ok(("standard input".to_owned(), Box::new(io::stdin())))
 }
 
-/// Finds a scheduler that the lock does not show: on another host, or with a directory that was moved away.
+/// Detects a running scheduler that the lock misses: one on another host, or one whose directory was moved away.
 fn answers(address: &dc_config::Place) -> bool {
     match address {
         dc_config::Place::Unix(path) => UnixStream::connect(path).is_ok(),
@@ -131,7 +131,7 @@ fn time_of_copy_s(Verified { store, core, .. }: &Verified) -> Result<u64, Failed
     Ok(since_1970(store.modified()?).min(Duration::from_nanos(submitted_ns)).as_secs())
 }
 
-/// Waits for the next full second and gives it, so that no two restores get the same epoch and numbers.
+/// Waits for the next full second and returns it, so that no two restores get the same epoch and ids.
 fn next_second() -> u64 {
     let now = since_1970(SystemTime::now());
     let next = Duration::from_secs(now.as_secs() + 1);
@@ -139,7 +139,7 @@ fn next_second() -> u64 {
     next.as_secs()
 }
 
-/// Drops the tokens and records the restore in the journal; gives the report.
+/// Drops the join tokens and records the restore in the journal. Returns the text for the user.
 fn renew(args: &Args, place: &Place, verified: Verified, taken_s: u64) -> Result<String, Failed> {
     let Verified { store, core, noted, last_job } = verified;
     let (cluster, now_s) = (store.cluster(), next_second());
@@ -153,7 +153,7 @@ fn renew(args: &Args, place: &Place, verified: Verified, taken_s: u64) -> Result
         last_job.saturating_add(args.skip_jobs.unwrap_or(JOBS_SKIPPED + JOBS_SKIPPED_PER_S * age_s));
     let attempts = args.skip_attempts.unwrap_or(ATTEMPTS_SKIPPED + age_s).min(ATTEMPTS_SKIPPED_MAX) as u32;
     let mut records = records::encode(&ClusterRecord::Restored { last_job, attempts });
-    // Whether running jobs went on after the backup is unknown, so that time counts as a pause.
+    // Whether jobs kept running after the backup is unknown, so that time counts as a pause.
     let [taken, until] = [taken_s, now_s].map(|seconds| seconds.saturating_mul(1_000_000_000));
     for (job, began) in core.launched() {
         records.extend(records::encode(&ClusterRecord::Paused {

@@ -1,4 +1,4 @@
-//! `dcsched token`: a join token, good once and for a time.
+//! `dcsched token`: creates a single-use join token that expires.
 
 use super::failover::with_leader;
 use super::place::PlaceArgs;

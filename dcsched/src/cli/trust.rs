@@ -83,7 +83,7 @@ pub fn trust(args: &TrustArgs, out: &mut dyn Write) -> Result<u8, Failed> {
     Ok(exit::OK)
 }
 
-/// Whether a key or token of this role can ever be of use with this owner.
+/// Fails if a key or token with this role and owner could never be used.
 pub fn check_owner(place: &Place, role: Role, owner: Option<&Name>) -> Result<(), Failed> {
     let Some(says) = place.says else { return Ok(()) };
     let everyone = says.users == Users::Everyone;
@@ -113,7 +113,7 @@ fn is_user(name: &Name) -> bool {
     !matches!(User::from_name(name.as_str()), Ok(None))
 }
 
-/// Removes a key.
+/// Removes a key from the peers file.
 pub fn untrust(args: &UntrustArgs, out: &mut dyn Write) -> Result<u8, Failed> {
     let place = args.place.place()?;
     let mut file = PeersFile::open(&place.peers)?;

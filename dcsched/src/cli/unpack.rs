@@ -13,15 +13,15 @@ use std::fs;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-/// Inside the state directory, because that may be a mount point, or in a directory of root's.
+/// The staging directory is inside the state directory, because that may be a mount point or have a root-owned parent.
 const STAGE: &str = ".tmp-restore";
-/// The archive's configuration in the state directory; nothing reads it there.
+/// Name under which the archive's dc.toml is saved in the state directory. Nothing reads it there.
 const SAVED_CONFIG: &str = "dc.toml.restored";
 
 /// Paths that are removed when this is dropped.
 #[derive(Default)]
 struct Created {
-    /// Removed with all that they contain.
+    /// Paths that are removed recursively.
     trees: Vec<PathBuf>,
     /// Directories that are removed if they are empty; parents come first.
     dirs: Vec<PathBuf>,
@@ -75,8 +75,8 @@ impl<'a> Unpacked<'a> {
         }
     }
 
-    /// The files that the scheduler will use. Those that survived outside the state directory are newer than
-    /// the archive's, and stay.
+    /// Returns the paths that the scheduler will use. Files that survived outside the state directory are newer than
+    /// the archive's, and are kept.
     pub fn files(&self) -> Result<Place, FileError> {
         let (mut files, place) = (Place::below(self.stage.path()), self.place);
         for (file, own) in
@@ -89,7 +89,8 @@ impl<'a> Unpacked<'a> {
         Ok(files)
     }
 
-    /// Moves the files to their places; gives warnings. Only a standby gets the tokens: the log tells it which were used.
+    /// Moves the files into place and returns warnings. Only a standby gets the tokens, since the etcd log records
+    /// which were used.
     pub fn install(mut self, is_standby: bool) -> Result<Vec<String>, FileError> {
         let (place, mut warnings) = (self.place, Vec::new());
         for name in names_in(&self.stage)? {
@@ -135,7 +136,7 @@ impl<'a> Unpacked<'a> {
     }
 }
 
-/// What a killed restore has left of its unpacking does not count.
+/// Fails unless the state directory is empty, apart from leftovers of a killed restore.
 fn check_empty(state: &Dir) -> Result<(), Failed> {
     if names_in(state)?.iter().all(|name| [LOCK, STAGE, "lost+found"].contains(&name.as_str())) {
         return Ok(());

@@ -13,11 +13,11 @@ pub struct Verified {
     pub store: Stopped,
     pub core: Cluster,
     pub noted: Noted,
-    /// The highest job number in the journal or the books.
+    /// The highest job id in the journal or the accounting database.
     pub last_job: u64,
 }
 
-/// Locks and replays the state, and reads the key, peers and books that exist.
+/// Locks and replays the state, and checks the key, peers file and accounting database if they exist.
 pub fn verify(place: &Place) -> Result<Verified, Failed> {
     let store = Stopped::open(&place.state)?;
     let Replay { core, noted, .. } =

@@ -1,4 +1,4 @@
-//! `dcsched vouch`: has the keys of a login host's users recorded, so that they need no tokens.
+//! `dcsched vouch`: enrols the keys of a login host's users, so that they need no join tokens.
 
 use super::Failed;
 use dc_model::exit;

@@ -1,4 +1,4 @@
-//! The two day fields: cronie's rule in new tables, and the earlier rule in tables stored under it.
+//! Tests the two day fields of a schedule: new tables follow cronie's rule, tables of earlier releases keep theirs.
 
 use super::schedule::{Schedule, shown, stored};
 use super::tables::{Past, Tables, ran};
@@ -8,7 +8,6 @@ use jiff::Timestamp;
 /// Monday, 5 January 2026, noon in UTC.
 const START_S: u64 = 1_767_614_400;
 
-/// The dates of the next three runs.
 fn dates(mut next: impl FnMut(u64) -> u64) -> String {
     let mut at = START_S;
     let dates = [(); 3].map(|()| {

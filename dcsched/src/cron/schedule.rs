@@ -8,17 +8,16 @@ use jiff::tz::{AmbiguousOffset, TimeZone};
 use jiff::{SignedDuration, Timestamp, Zoned};
 use std::cmp::Ordering;
 
-/// The longest schedule, in bytes.
 const BYTES_MAX: usize = 500;
 
 pub enum Schedule {
     Fields(Box<Cron>, TimeZone),
-    /// At every multiple of so many seconds since 1970.
+    /// Runs at every multiple of this many seconds since 1970.
     Every(u64),
 }
 
 impl Schedule {
-    /// An empty `zone` is this host's. An error is one line.
+    /// Parses a schedule. An empty `zone` means this host's time zone. Errors are one line.
     pub fn parse(text: &str, zone: &str) -> Result<Self, String> {
         if text.len() > BYTES_MAX || !text.is_ascii() {
             return Err(format!("a schedule has at most {BYTES_MAX} characters, all ASCII"));
@@ -53,12 +52,12 @@ impl Schedule {
         self.next((croner::YEAR_UPPER_LIMIT - 1970 - 40) as u64 * YEAR_S).map(drop)
     }
 
-    /// Whether it names its minutes and hours, and does not just follow the clock.
+    /// Whether the schedule has fixed minutes and hours rather than wildcards.
     pub fn is_fixed(&self) -> bool {
         matches!(self, Self::Fields(cron, _) if cron.determine_job_type() == croner::JobType::FixedTime)
     }
 
-    /// The first time after this one, both in seconds since 1970.
+    /// Returns the first run after `after_s`. Both are in seconds since 1970.
     pub fn next(&self, after_s: u64) -> Result<u64, String> {
         let next = || match self {
             Self::Every(s) => (after_s - after_s % s).checked_add(*s),
@@ -71,8 +70,8 @@ impl Schedule {
     }
 }
 
-/// Splits off the weekday field if a day field is a step such as `*/2` and the other is not `*`. cronie then
-/// wants both fields to match, and croner either.
+/// Splits off the weekday field if a day field is a step such as `*/2` and the other is not `*`. cronie then requires
+/// both fields to match, and croner either.
 fn with_day_step(text: &str) -> Option<(String, &str)> {
     let fields: Vec<_> = text.split_whitespace().collect();
     let [minute, hour, day, month, weekday] = fields[..] else { return None };
@@ -88,12 +87,12 @@ pub fn stored(text: &str) -> String {
     with_day_step(text).map_or_else(|| text.to_owned(), |(front, weekday)| format!("{front} +{weekday}"))
 }
 
-/// A stored schedule without the mark that [`stored`] adds.
+/// Removes the `+` that [`to_stored_form`] adds.
 pub fn shown(text: &str) -> String {
     with_day_step(text).map_or_else(|| text.to_owned(), |(front, weekday)| format!("{front} {weekday}"))
 }
 
-/// croner's own adapter is for another major version of jiff.
+/// Adapts jiff's `Zoned` to croner, whose own adapter is for another major version of jiff.
 #[derive(Clone)]
 struct Time(Zoned);
 

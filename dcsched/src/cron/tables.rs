@@ -1,4 +1,4 @@
-//! The users' tables as the journal has them, and the rule for a run that is due.
+//! The users' crontabs as recorded in the journal, and the decision whether a due run is submitted.
 
 use super::schedule::Schedule;
 use dc_model::cluster::cron::{Entry, Overlap, Table};
@@ -11,13 +11,13 @@ use std::collections::{BTreeMap, BTreeSet};
 pub const INSTALLED: u16 = 61;
 pub const RAN: u16 = 62;
 
-/// As in cron(8), a date that is set by this much was wrong: no run is made up or left out for it.
+/// As in cron(8), a clock change of this size is a correction: no run is made up or skipped because of it.
 pub const CORRECTION_S: u64 = 3 * 3600;
 
-/// What has become of an entry's runs.
+/// The outcome of a cron entry's runs so far.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Past {
-    /// Runs up to this second since 1970 are dealt with.
+    /// Runs up to this Unix time have been submitted or skipped.
     pub until_s: u64,
     /// The job of the last run; 0 before the first.
     pub job: u64,
@@ -29,7 +29,7 @@ layouts! { Stored;
     struct Past { until_s, job, note: LossyText }
 }
 
-/// The note that replaces a user's table; an empty table removes it.
+/// Encodes the journal record that replaces a user's crontab. An empty table removes it.
 pub fn installed(uid: u32, now_s: u64, table: &Table) -> (u16, Vec<u8>) {
     let mut w = Writer::new();
     w.u32(uid);
@@ -38,7 +38,7 @@ pub fn installed(uid: u32, now_s: u64, table: &Table) -> (u16, Vec<u8>) {
     (INSTALLED, w.bytes)
 }
 
-/// The note that a run of the entry at this index is dealt with.
+/// Encodes the journal record that marks a run of the entry at `index` as handled.
 pub fn ran(uid: u32, index: usize, past: &Past) -> (u16, Vec<u8>) {
     let mut w = Writer::new();
     w.u32(uid);
@@ -124,7 +124,7 @@ impl Tables {
         self.queue.first().map(|(at, ..)| *at)
     }
 
-    /// User, index, entry and past of the soonest run.
+    /// Returns the uid, index, entry and history of the next run that is due.
     pub fn first(&self) -> Option<(u32, usize, Entry, Past)> {
         let (_, uid, index) = *self.queue.first()?;
         let (table, progress) = self.by_user.get(&uid)?;
@@ -137,7 +137,7 @@ impl Tables {
         })
     }
 
-    /// The notes that skip all runs up to this time: they may have been submitted since a backup was taken.
+    /// Returns the records that skip all runs up to `now_s`, which may have been submitted since the backup was taken.
     pub fn skip_until(&self, now_s: u64) -> Vec<(u16, Vec<u8>)> {
         let due = self.queue.iter().take_while(|(at, ..)| *at <= now_s);
         let notes = due.filter_map(|&(_, uid, index)| {
@@ -148,7 +148,7 @@ impl Tables {
         notes.collect()
     }
 
-    /// The notes that let entries go on after the date was set back. A run at a fixed time is not repeated.
+    /// Returns the records that resume the entries after the clock was set back. A run at a fixed time is not repeated.
     pub fn rewind(&self, now_s: u64) -> Vec<(u16, Vec<u8>)> {
         let mut notes = Vec::new();
         for (uid, (table, all)) in &self.by_user {
@@ -167,7 +167,7 @@ impl Tables {
         notes
     }
 
-    /// As the notes that rebuild it.
+    /// Encodes the tables as the journal records that rebuild them.
     pub fn encode(&self, w: &mut Writer) {
         w.u32(self.by_user.len() as u32);
         for (uid, (table, progress)) in &self.by_user {

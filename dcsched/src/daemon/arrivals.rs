@@ -1,4 +1,4 @@
-//! The life of connections: accepted, authenticated, closed and cleaned up.
+//! The lifecycle of connections: accept, authenticate, close and clean up.
 
 use super::authority::Party;
 use super::links::{LinkId, Side};
@@ -11,7 +11,7 @@ use nix::sys::socket::{setsockopt, sockopt};
 use std::time::Duration;
 use tracing::{debug, info, warn};
 
-/// The most connections accepted at one listener in a turn.
+/// Maximum number of connections accepted per listener and loop iteration.
 const ACCEPTS_MAX: usize = 64;
 /// Local connections beyond a user's limit that wait for their refusal.
 const TOLD_MAX: usize = 4;
@@ -19,7 +19,7 @@ const TOLD_MAX: usize = 4;
 const LINES_MAX: u32 = 10;
 const LINES_NS: u64 = 1_000_000_000;
 
-/// Log lines written and left out in this second.
+/// Counts the log lines written and suppressed in the current second.
 #[derive(Default, Debug)]
 pub struct Lines {
     since_ns: u64,
@@ -28,7 +28,7 @@ pub struct Lines {
 }
 
 impl Lines {
-    /// Whether another line may be written; gives the number left out before it.
+    /// If another line may be logged, returns the number of lines suppressed before it.
     fn next(&mut self, now_ns: u64) -> Option<u64> {
         if now_ns.saturating_sub(self.since_ns) >= LINES_NS {
             (self.since_ns, self.written) = (now_ns, 0);
@@ -43,7 +43,7 @@ impl Lines {
 }
 
 impl Daemon {
-    /// The peer has authenticated.
+    /// Records the identity of a peer that has authenticated, and applies the connection limits.
     pub(super) fn on_up(&mut self, link: LinkId, identity: &Identity) -> Result<(), String> {
         let party = match identity {
             Identity::Local(credentials) => Some(Party::Local(credentials.uid)),
@@ -82,7 +82,7 @@ impl Daemon {
         self.count_connection(link, party)
     }
 
-    /// The user for whom a command's key stands.
+    /// Returns the uid that a client's key stands for.
     fn uid_of(&self, peer: &dc_link::Peer) -> Result<u32, String> {
         if self.settings.one_user {
             return Ok(self.own_uid);
@@ -121,7 +121,7 @@ impl Daemon {
             debug!(from = link.from, "closed: {}", shown(why));
             link.conn.session().close(why);
         }
-        // Sends its last messages, as far as the socket takes them.
+        // Flush the last messages, as far as the socket takes them.
         let _ = link.conn.on_writable(now);
         self.parked.retain(|parked| *parked != id);
         self.again.remove(&id);
@@ -176,7 +176,7 @@ impl Daemon {
             };
             let (uid, pid) = (credentials.uid, credentials.pid);
             let (all, of_user) = self.links.local_counts(uid);
-            // A few more are let in, to be told the limit once they have greeted.
+            // A few extra connections are accepted, so that they can be sent the limit after their handshake.
             if all >= self.settings.caps.connections_max
                 || of_user >= self.settings.caps.per_user_max + TOLD_MAX
             {

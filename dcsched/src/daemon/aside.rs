@@ -1,5 +1,5 @@
-//! Checks large submissions in a thread beside the loop, and builds their part of the core there: with a
-//! million subtasks that takes long. Only the submitting command waits. One at a time, to bound the memory.
+//! Validates large submissions and builds their core state in a background thread, since that is slow with a million
+//! subtasks. Only the submitting client waits. Submissions are handled one at a time, to bound memory.
 
 use super::inbox::Inbox;
 use super::links::LinkId;
@@ -8,7 +8,6 @@ use nix::errno::Errno;
 use std::os::fd::BorrowedFd;
 use std::sync::mpsc::{Sender, channel};
 
-/// A submission to be checked.
 #[derive(Debug)]
 struct Work {
     link: LinkId,
@@ -22,7 +21,7 @@ struct Work {
 #[derive(Debug)]
 pub struct Done {
     pub link: LinkId,
-    /// The command's number of the request.
+    /// The client's request id.
     pub request: u64,
     /// The checked submission, or why it is refused.
     pub checked: Result<Box<Checked>, String>,
@@ -50,7 +49,7 @@ impl Aside {
     }
 
     pub fn check(&self, link: LinkId, request: u64, limits: Limits, sent: Sent, is_known: bool) {
-        // Cannot fail: the thread lives as long as this does.
+        // Cannot fail: the thread lives as long as the validator.
         let _ = self.work.send(Work { link, request, limits, sent, is_known });
     }
 

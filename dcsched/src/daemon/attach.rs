@@ -1,4 +1,4 @@
-//! Commands attach to jobs as followers, and merge them when asked to.
+//! Attaches clients to jobs as subscribers, and handles the results of their merges.
 
 use super::authority::{self, Party, Verb};
 use super::follower::Follower;
@@ -13,7 +13,7 @@ use dc_model::wire::FromStarter;
 use dcsched_core::cluster::{Event, JobId};
 use tracing::info;
 
-/// What followers are told of a job that has failed, as a starter's frame.
+/// Encodes a job's failure for its subscribers, as a starter's frame.
 pub(super) fn failed(id: JobId, reason: &str) -> Vec<u8> {
     let mut frame = Vec::new();
     FromStarter::Refused { text: format!("job {id} has failed: {reason}") }.encode(&mut frame);
@@ -76,7 +76,7 @@ impl Daemon {
         Ok(())
     }
 
-    /// Sends a follower the record and state to start from, also anew; false if that is too long for a
+    /// Sends a subscriber the job record and the state to start or restart from. Returns false if they do not fit in a
     /// message.
     pub(super) fn send_attached(
         &mut self,
@@ -106,11 +106,11 @@ impl Daemon {
         }
         let is_recent = self.version_of(link) >= dc_model::VERSION_6;
         let Some(view) = self.core.job(id) else { return false };
-        // Followers do not need these, and those of an older version cannot read them.
+        // Subscribers do not need these fields, and older versions cannot read them.
         let wants = Box::new(Wants {
             holds: None,
             waits: Waits::default(),
-            // A resume takes these over.
+            // A resumed job inherits these fields.
             ticket: if is_recent { view.wants().ticket.clone() } else { Default::default() },
             policy: view.wants().policy.clone().filter(|_| is_recent),
             no_kill: false,
@@ -125,7 +125,7 @@ impl Daemon {
         true
     }
 
-    /// A follower reports the end of a merge that it was asked for; `event` says how it ended.
+    /// Handles a subscriber's report that a requested merge has ended. `event` builds the outcome for the core.
     pub(super) fn on_merge_over(
         &mut self,
         link: LinkId,

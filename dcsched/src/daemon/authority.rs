@@ -1,4 +1,4 @@
-//! Authorization. One function decides every request, by proven facts alone: the uid from the kernel or the
+//! Authorization. One function decides every request, from authenticated facts only: the uid from the kernel or the
 //! peers file, and the role from the key.
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -17,13 +17,13 @@ pub enum Verb {
     Look,
     /// Drain, resume or forget nodes.
     Drain,
-    /// Have the configuration read again.
+    /// Reload the configuration.
     Reload,
     /// Hand the leadership over, or have the keys copied to the standbys.
     Lead,
     /// Be a node of the cluster.
     Register,
-    /// Have a user's key recorded.
+    /// Add a user's key to the peers file.
     Enrol,
 }
 
@@ -44,7 +44,7 @@ impl Verb {
         Self::Enrol,
     ];
 
-    /// For messages: "user 7 may not …".
+    /// Returns the phrase that completes "user 7 may not …".
     #[must_use]
     pub fn text(self) -> &'static str {
         match self {
@@ -67,18 +67,18 @@ impl Verb {
 /// The authenticated origin of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Party {
-    /// A process of this host, of this user.
+    /// A process on this host, with its uid.
     Local(u32),
-    /// A remote command of this user, by the peers file.
+    /// A remote client, with the uid that the peers file assigns to its key.
     Remote(u32),
-    /// A node, by its key.
+    /// A node, authenticated by its key.
     Node,
-    /// A submit host, by its key.
+    /// A submit host, authenticated by its key.
     Submit,
 }
 
 impl Party {
-    /// The user it acts for, if any.
+    /// The user that the principal acts for, if any.
     #[must_use]
     pub fn uid(self) -> Option<u32> {
         match self {
@@ -88,8 +88,8 @@ impl Party {
     }
 }
 
-/// Whether `party` may do that; `owner` is the owner of the job or key, if it is about one. `own` is the
-/// daemon's user, who runs the cluster, as root does.
+/// Whether `principal` has `permission`. `owner` owns the job or key concerned, if any. `own` is the daemon's uid,
+/// which is an operator like root.
 #[must_use]
 pub fn may(own: u32, party: Party, verb: Verb, owner: Option<u32>) -> bool {
     let runs_the_cluster = |uid| uid == 0 || uid == own;
@@ -120,7 +120,7 @@ pub fn may(own: u32, party: Party, verb: Verb, owner: Option<u32>) -> bool {
 mod tests {
     use super::*;
 
-    /// Tests every party with every verb: a new verb needs its row here.
+    /// Tests every principal with every permission. A new permission needs a column here.
     #[test]
     fn who_may_do_what() {
         const OWN: u32 = 990;

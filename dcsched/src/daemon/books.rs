@@ -1,5 +1,5 @@
-//! The thread that owns the accounting database: it writes the ledger's closed entries and answers dcacct. The
-//! loop never waits for it.
+//! The thread that owns the accounting database: it writes the entries of ended jobs and answers dcacct. The event loop
+//! never waits for it.
 
 use super::authority::{Party, Verb};
 use super::inbox::Inbox;
@@ -22,7 +22,6 @@ use tracing::{info, warn};
 
 /// Time between two writes, whether the first one succeeded or not.
 const PAUSE_NS: u64 = 1_000_000_000;
-/// The most entries of one write.
 const WRITE_MAX: usize = 50_000;
 
 enum Work {
@@ -38,9 +37,9 @@ enum Done {
 #[derive(Clone, Copy)]
 enum Writing {
     Idle,
-    /// The pause before a write.
+    /// Waiting until this time to write.
     Due(u64),
-    /// So many entries are written once the journal is durable up to the mark: before that their jobs may end
+    /// `count` entries are written once the journal is durable up to `mark`. Before that, their jobs may still end
     /// differently.
     AfterSync {
         mark: u64,
@@ -53,7 +52,6 @@ pub struct Books {
     work: Sender<Work>,
     done: Inbox<Done>,
     writing: Writing,
-    /// Why the last write failed.
     pub trouble: Option<String>,
     /// CPU time and memory of the report that the core is deciding on.
     pub reported: Usage,
@@ -118,7 +116,7 @@ fn answer(view: &View, request: u64, query: &Query) -> Result<Vec<ToClient>, dat
         .collect())
 }
 
-/// Adds the users' names. A lookup may block, so the loop leaves it to this thread.
+/// Fills in the user names. A lookup may block, so it runs in the accounting thread.
 fn with_users(entries: &[Arc<Entry>]) -> impl Iterator<Item = Entry> {
     let mut names = BTreeMap::new();
     entries.iter().map(move |entry| {
@@ -131,7 +129,7 @@ fn with_users(entries: &[Arc<Entry>]) -> impl Iterator<Item = Entry> {
 }
 
 impl Daemon {
-    /// Hands closed entries to the thread when their write is due.
+    /// Passes the entries of ended jobs to the accounting thread when a write is due.
     pub(super) fn keep_books(&mut self) {
         let closed = self.noted.ledger.closed();
         loop {

@@ -1,5 +1,4 @@
-//! Jobs are held, released, changed, and put back into the queue. A request applies to all
-//! jobs that it names, or to none.
+//! Requests that hold, release, change or requeue jobs. A request applies to all jobs that it names, or to none.
 
 use super::authority::{self, Party, Verb};
 use super::links::LinkId;
@@ -88,7 +87,7 @@ impl Daemon {
         Ok(())
     }
 
-    /// The time limit of an array is that of each task.
+    /// Adapts a change to one job: for an array, the time limit applies to each task.
     fn change_for(&self, id: JobId, change: &Change) -> Change {
         let mut change = change.clone();
         if self.known.arrays.contains_key(&id)

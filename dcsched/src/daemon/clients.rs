@@ -1,4 +1,4 @@
-//! Requests of commands: authorized, then passed to the core or answered.
+//! Client requests: each is authorized, then passed to the core or answered directly.
 
 use super::authority::{self, Party, Verb};
 use super::links::{LinkId, Side};
@@ -12,7 +12,7 @@ use dcsched_core::cluster::{Event, JobId};
 use tracing::info;
 
 impl Daemon {
-    /// Puts a request off, and with it the connection's later ones.
+    /// Defers a request, and with it all later requests of the connection.
     pub(super) fn park(&mut self, link: LinkId, request: FromClient) {
         if let Some(it) = self.links.get_mut(link) {
             it.parked = Some(super::links::Parked::Request(Box::new(request)));
@@ -20,7 +20,7 @@ impl Daemon {
         }
     }
 
-    /// Whether a command would size its job by nodes that are still reconnecting after a restart, or would see a
+    /// Whether a request must wait after a restart: it would size a job by nodes that are still reconnecting, or see a
     /// new leader without its members.
     pub(super) fn awaits_nodes(&self, link: LinkId, request: &FromClient) -> bool {
         let expected = self.core.expected();
@@ -48,7 +48,7 @@ impl Daemon {
         }
     }
 
-    /// Until when nodes are waited for after a restart. They dial at least every tenth of a lease.
+    /// Deadline for nodes to reconnect after a restart. Nodes dial at least every tenth of a lease.
     pub(super) fn nodes_due(&self) -> Option<u64> {
         const SECOND_NS: u64 = 1_000_000_000;
         // Several schedulers are dialled more often. Once half of the nodes are back, the rest may have died with the leader.
@@ -62,7 +62,7 @@ impl Daemon {
         (!self.core.expected().is_empty() && super::clock::now() < due).then_some(due)
     }
 
-    /// Handles a command's message. An error is the reason to close the connection.
+    /// Handles a client's message. The inner error is the reason to close the connection.
     pub(super) fn on_client(
         &mut self,
         link: LinkId,
@@ -159,7 +159,7 @@ impl Daemon {
         Ok(Ok(()))
     }
 
-    /// The check that every request passes; a request that is not permitted is refused.
+    /// Authorizes a request, and sends the refusal if it is not permitted. Every request passes through here.
     pub(super) fn may(
         &mut self,
         link: LinkId,
@@ -183,7 +183,6 @@ impl Daemon {
         self.send_client(link, &ToClient::Refused { request, status: exit::DC_ERROR, text });
     }
 
-    /// Sends a message to a command.
     pub(super) fn send_client(&mut self, link: LinkId, message: &ToClient) {
         if link == super::submit::OWN_LINK {
             if let ToClient::Refused { text, .. } = message {
@@ -213,7 +212,7 @@ impl Daemon {
         }
     }
 
-    /// Finds the job that a request names; without one the request is refused.
+    /// Finds the job that a request names, or refuses the request.
     pub(super) fn which(&mut self, link: LinkId, request: u64, which: WhichJob) -> Option<JobId> {
         let id = match which {
             WhichJob::Id(id) => self.core.job(id).map(|view| view.id),
@@ -263,7 +262,7 @@ fn line(text: String) -> String {
     if text.is_empty() { text } else { text + "\n" }
 }
 
-/// Turns foreign text into one line without control characters, cut where it is too long.
+/// Turns untrusted text into one line of bounded length without control characters.
 pub(super) fn one_line(text: &str) -> String {
     const BYTES_MAX: usize = 1000;
     let mut line = String::new();

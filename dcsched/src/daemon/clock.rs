@@ -1,6 +1,6 @@
-//! The scheduler's clock: CLOCK_BOOTTIME, which does not jump and runs on while the host sleeps, plus an
-//! offset, so that times on disk keep their meaning after a restart of dcsched or its host. The cluster's date is
-//! a second offset from that; `clocks.rs` keeps it with this host's time of day while that is right.
+//! The scheduler's clock, or time axis: CLOCK_BOOTTIME plus an offset, so that stored times keep their meaning after a
+//! restart of dcsched or its host. CLOCK_BOOTTIME does not jump, and runs on during suspend. The cluster's date is a
+//! second offset from the axis; it follows this host's wall clock while that is correct.
 
 use dc_model::cluster::Waits;
 use dc_model::{JobUuid, Tick};
@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 static OFFSET_NS: AtomicU64 = AtomicU64::new(0);
 static DATE_OFFSET_NS: AtomicI64 = AtomicI64::new(0);
 
-/// Resolution of the clock notes in the journal: it bounds their number.
+/// Resolution of the clock records in the journal, which bounds their number.
 pub const NOTE_NS: u64 = 10_000_000;
 
 fn read(clock: ClockId) -> u64 {
@@ -22,7 +22,7 @@ fn read(clock: ClockId) -> u64 {
     })
 }
 
-/// Now, in ns.
+/// The current time on the scheduler's time axis, in ns.
 #[must_use]
 pub fn now() -> Tick {
     read(ClockId::CLOCK_BOOTTIME).saturating_add(OFFSET_NS.load(Ordering::Relaxed))
@@ -34,31 +34,31 @@ pub fn since_boot() -> Tick {
     read(ClockId::CLOCK_BOOTTIME)
 }
 
-/// This host's time of day in seconds since 1970, right or wrong.
+/// This host's wall clock in seconds since 1970, which may be wrong.
 #[must_use]
 pub fn own_unix_s() -> u64 {
     read(ClockId::CLOCK_REALTIME) / 1_000_000_000
 }
 
-/// The time of day in seconds, as an epoch that counting will not reach.
+/// Returns the Unix time in seconds, as an epoch that incrementing will never reach.
 #[must_use]
 pub fn epoch_of_day() -> u32 {
     u32::try_from(own_unix_s()).unwrap_or(0)
 }
 
-/// By how much this host's time of day is ahead of a time on the axis that is now, in ns.
+/// Offset of this host's wall clock from the current tick `now`, in ns.
 #[must_use]
 pub fn own_offset_ns(now: Tick) -> i64 {
     read(ClockId::CLOCK_REALTIME).wrapping_sub(now).cast_signed()
 }
 
-/// By how much a time of day was ahead of the axis, in ns.
+/// Offset of a recorded wall-clock time from the time axis, in ns.
 #[must_use]
 pub fn offset_ns(Clock { tick, unix_ms }: Clock) -> i64 {
     unix_ms.saturating_mul(1_000_000).wrapping_sub(tick).cast_signed()
 }
 
-/// By how much the cluster's date is ahead of the axis, in ns.
+/// Offset of the cluster's date from the time axis, in ns.
 #[must_use]
 pub fn date_offset_ns() -> i64 {
     DATE_OFFSET_NS.load(Ordering::Relaxed)
@@ -80,13 +80,13 @@ pub fn unix_ms() -> u64 {
     date_ms(now())
 }
 
-/// A date, in ns since 1970, on this clock.
+/// Converts a date, in ns since 1970, to a scheduler tick.
 #[must_use]
 pub fn of_day(unix_ns: u64) -> Tick {
     unix_ns.saturating_add_signed(date_offset_ns().saturating_neg())
 }
 
-/// The begin time of a request on this clock.
+/// Converts a request's `--begin` time, a date or a delay, to a scheduler tick.
 #[must_use]
 pub fn of_begin(begin_ns: u64) -> Tick {
     begin_ns
@@ -94,9 +94,9 @@ pub fn of_begin(begin_ns: u64) -> Tick {
         .map_or_else(|| of_day(begin_ns), |delay_ns| now().saturating_add(delay_ns))
 }
 
-/// Continues the journal's time axis (boot ID and offset) if the host has not rebooted since. On another boot the
-/// host's time of day guesses how much time has passed since the last clock note, and the core checks that. The axis
-/// shows at least `now_min`. Gives the axis in force.
+/// Continues the journal's time axis (boot ID and offset) if the host has not rebooted. After a reboot, the time since
+/// the last clock record is estimated from the wall clock, and the core checks that estimate. The axis reads at least
+/// `now_min`. Returns the axis in use.
 pub fn set_axis(known: Option<([u8; 16], u64)>, noted: Clock, now_min: Tick) -> ([u8; 16], u64) {
     let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     let boot = JobUuid::parse(text.trim()).unwrap_or(JobUuid([0; 16])).0;

@@ -1,5 +1,5 @@
-//! Compares the clocks of this host and the nodes: keeps the cluster's date, gives the core the nodes' boot times, and
-//! notes the time in the journal while jobs run. The core's `date` decides; docs/time-states.md has the tables.
+//! Compares the clocks of this host and the nodes. Maintains the cluster's date, passes the nodes' boot times to the
+//! core, and journals the time while jobs run. The core's `date` module decides; see docs/time-states.md.
 
 use super::{Daemon, Failed, clock};
 use dc_model::cluster::NodeState;
@@ -13,19 +13,19 @@ use tracing::{info, warn};
 const SECOND_NS: u64 = 1_000_000_000;
 /// The date follows this host's clock in steps of at least this much, so that it does not jitter.
 const STEP_NS_MIN: u64 = 1_000_000;
-/// Interval at which the nodes' clocks are counted while this host's is in question.
+/// Interval between votes of the nodes' clocks while this host's clock is in doubt.
 const VOTE_NS: u64 = SECOND_NS / 10;
 /// Interval at which a node's boot time is given to the core again, since clocks drift.
 const BOOT_TIME_NS: u64 = 600 * SECOND_NS;
-/// While jobs run, the time is noted so often in a lease: no more than that is left uncharged if a node and the
-/// scheduler die together.
+/// Clock records per lease while jobs run. At most one interval goes uncharged if a node and the scheduler die
+/// together.
 const NOTES_IN_LEASE: u64 = 12;
 
 #[derive(Debug)]
 struct NodeClock {
-    /// Its time of day, as an offset from the axis; `None` before version 7.
+    /// The node's wall clock as an offset from the time axis; `None` before protocol version 7.
     offset_ns: Option<i64>,
-    /// The earliest boot time among its recent messages: their delay only makes it later.
+    /// The earliest boot time derived from the node's recent messages; message delay only makes it later.
     booted: Tick,
     booted_due: Tick,
 }
@@ -58,14 +58,14 @@ pub struct ClockErrors {
     pub nodes_ns: BTreeMap<NodeId, i64>,
 }
 
-/// Such as "02:00:00 ahead of".
+/// Formats a clock error, such as "02:00:00 ahead of".
 pub fn error_text(ahead_ns: i64) -> String {
     let rounded = TimeSpec { ms: (ahead_ns.unsigned_abs() + SECOND_NS / 2) / SECOND_NS * 1000 };
     format!("{rounded} {}", if ahead_ns < 0 { "behind" } else { "ahead of" })
 }
 
 impl Daemon {
-    /// Takes the clocks of a heartbeat.
+    /// Records the uptime and wall clock from a node's heartbeat.
     pub(super) fn on_node_clock(&mut self, node: NodeId, up_ns: u64, unix_ms: u64) -> Result<(), Failed> {
         let (now, Some(it)) = (clock::now(), self.clocks.nodes.get_mut(&node)) else { return Ok(()) };
         it.offset_ns = (unix_ms > 0).then(|| clock::offset_ns(Clock { tick: now, unix_ms }));
@@ -79,14 +79,14 @@ impl Daemon {
         self.step(Event::Booted { node, at })
     }
 
-    /// The times of day of the nodes that are not lost.
+    /// The wall-clock offsets of the nodes that are not lost.
     fn node_clocks(&self) -> impl Iterator<Item = (NodeId, i64)> {
         let is_up = |node: &NodeId| self.core.node(*node).is_some_and(|view| view.state != NodeState::Lost);
         let told = self.clocks.nodes.iter().filter_map(|(node, it)| Some((*node, it.offset_ns?)));
         told.filter(move |(node, _)| is_up(node))
     }
 
-    /// Call before anything in a turn reads the date.
+    /// Updates the cluster's date. Call this before anything in a loop iteration reads the date.
     pub(super) fn keep_date(&mut self) -> Result<(), Failed> {
         let now = clock::now();
         let (kept, own) = (clock::date_offset_ns(), clock::own_offset_ns(now));
@@ -104,7 +104,7 @@ impl Daemon {
         let noted = self.noted.ledger.clock();
         let has_moved = clock::offset_ns(noted).abs_diff(clock::date_offset_ns()) > SECOND_NS;
         let interval_ns = (self.settings.core.lease_ns / NOTES_IN_LEASE).max(SECOND_NS / 2);
-        // The note also stands for the last contact with every node.
+        // The clock record also marks the last contact with every node.
         let is_old = now.saturating_sub(noted.tick) >= interval_ns
             && self.noted.ledger.has_running()
             && self.core.expected().is_empty();
@@ -143,7 +143,7 @@ impl Daemon {
         self.queues.calendar_due = 0;
     }
 
-    /// `None` while nodes have yet to report after a restart.
+    /// Returns the error of every clock, or `None` while nodes have yet to report after a restart.
     pub(super) fn clock_errors(&self) -> Option<ClockErrors> {
         if !self.core.expected().is_empty() {
             return None;

@@ -16,16 +16,14 @@ use tracing::{info, warn};
 
 /// A run that is later than this counts as missed.
 const LATE_S: u64 = 60;
-/// The longest wait for a run: the time of day may be set meanwhile.
+/// Maximum sleep until a run is due, since the wall clock may be set meanwhile.
 const LOOK_NS: u64 = 10_000_000_000;
-/// The most runs submitted in a turn of the loop.
 const TURN_MAX: usize = 64;
-/// The most rows of one message.
 const ROWS_MAX: usize = 1000;
 /// How far a node's clock may be behind the scheduler's, in ms.
 const CLOCKS_APART_MS: u64 = 1000;
 
-/// What decides whether a late run is missed.
+/// The times that determine whether a late cron run counts as missed.
 #[derive(Debug)]
 pub struct CronLateness {
     started: Tick,
@@ -144,10 +142,10 @@ impl Daemon {
         run.into_iter().chain(self.noted.owed.due()).min().filter(|_| self.journal.takes_jobs())
     }
 
-    /// The cluster's date was set; it was `before_s` a moment ago.
+    /// Adjusts the crontabs after the cluster's date was set. `before_s` is the date just before.
     pub(super) fn on_date_set(&mut self, before_s: u64) -> Result<(), Failed> {
         let now_s = clock::unix_ms() / 1000;
-        // Before the first look at the tables it is the end of an outage, whose runs are missed.
+        // Before the tables are first checked, a jump is the end of an outage, whose runs are missed.
         let is_small =
             now_s.saturating_sub(before_s) < tables::CORRECTION_S && self.cron_lateness.ready.is_some();
         self.cron_lateness.skipped_s = if is_small { before_s..now_s } else { 0..0 };
@@ -207,7 +205,7 @@ impl Daemon {
             let since_ns = clock::unix_ms().saturating_sub(CLOCKS_APART_MS) * 1_000_000;
             entry.wants.inputs = RunInputs { since_ns, ..inputs }.encode();
         }
-        // After a kill between the submission and its note, the same key gives the same job.
+        // The key makes the submission idempotent if the scheduler is killed before it records the run.
         let [a, b, c, d] = entry.line.to_le_bytes();
         let mut key = [[b'c', b'r', b'o', b'n', a, b, c, d], due_s.to_le_bytes()];
         let same = self.core.job_by_key(uid, std::array::from_fn(|at| key.as_flattened()[at]));

@@ -1,4 +1,4 @@
-//! Jobs in detail, page by page, and the facts of the site.
+//! Answers queries for job details, page by page, and for the cluster's settings.
 
 use super::authority::{self, Party, Verb};
 use super::{Daemon, clock, rows};
@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 /// A page ends with the job that takes it above this estimated size.
 const PAGE_BYTES: usize = 4 << 20;
 
-/// One reading of both clocks.
+/// The scheduler's tick and the date, read at the same moment.
 #[derive(Clone, Copy)]
 struct Now {
     tick: Tick,
@@ -55,7 +55,7 @@ fn files(record: &JobRecord) -> Box<Files> {
     })
 }
 
-/// Slurm's word for the cause of an end that the job's state does not tell.
+/// Returns Slurm's reason for a job's end, where the job's state does not show it.
 pub(super) fn cause_of_end(view: &JobView<'_>) -> &'static str {
     if view.reason_of_end().starts_with(NEVER_MET) { NEVER_SATISFIED } else { "" }
 }

@@ -1,4 +1,5 @@
-//! Enrolment: keys of users named by the kernel, a submit host or a node enter the peers file without a token.
+//! Enrolment: adds a user's key to the peers file without a token. The kernel, a submit host or a node identifies the
+//! user.
 
 use super::authority::{self, Party, Verb};
 use super::links::LinkId;
@@ -10,7 +11,7 @@ use nix::unistd::{Uid, User};
 use tracing::{info, warn};
 
 impl Daemon {
-    /// Records a user's key.
+    /// Handles a request to add a user's key to the peers file.
     pub(super) fn on_enrol(&mut self, link: LinkId, party: Party, asked: &Enrol) -> Result<(), Failed> {
         match self.enrolled(link, party, asked) {
             Ok(answer) => self.answer_with_keys(link, &answer),
@@ -114,7 +115,7 @@ mod tests {
     use dc_model::cluster::client::{ENROL, FROM_CLIENT, LIST_NODES};
     use dc_model::cluster::node::FROM_NODE;
 
-    /// Checked by the kind alone, before a message is decoded.
+    /// The session rules check the message kind alone, before decoding.
     #[test]
     fn a_submit_host_only_sends_keys_and_lists_nodes() {
         let rules = rules().unwrap();

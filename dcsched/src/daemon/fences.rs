@@ -1,8 +1,8 @@
-//! Fences of MPI jobs, before their ranks can communicate: each node sends a part (addresses of its ranks), and
-//! when all have, each gets the parts of all.
+//! Fences of MPI jobs, which run before the ranks can communicate. Each node sends a part with the addresses of its
+//! ranks; once all have, each node gets all parts.
 //!
-//! Nothing here is durable. A node without an answer repeats its part; the other nodes are then asked for theirs,
-//! and the exchange is completed again (docs/starter-states.md). Long answers are sent by `long_answers.rs`.
+//! Fences are not journalled. A node without a reply repeats its part; the other nodes are then asked for theirs, and
+//! the exchange completes again (docs/starter-states.md). Large replies are sent in pieces by [`LargeFenceReplies`].
 
 use super::long_answers::{LongAnswers, PIECE_BYTES};
 use super::{Daemon, clock};
@@ -33,7 +33,7 @@ impl Fences {
         self.long.forget(job, |_| true);
     }
 
-    /// Takes the part of one of a job's `nodes`. Returns a short message, and its receivers.
+    /// Records the part sent by one of a job's `nodes`. Returns a small message to send, and its receivers.
     fn on_part(
         &mut self,
         now: Tick,

@@ -1,5 +1,5 @@
-//! One follower of one job: what it was sent, its backlog, and its credit. Only what is on disk is sent, so
-//! that no crash takes back what a follower has.
+//! One subscriber of one job: its position, backlog and flow-control credit. Only durable decisions are sent, so that a
+//! crash cannot revoke what a subscriber has seen.
 
 use dc_model::JobUuid;
 use dc_model::cluster::client::RecordBytes;
@@ -7,42 +7,42 @@ use std::collections::VecDeque;
 
 /// The most decisions sent without an acknowledgement.
 pub const AHEAD_MAX: u64 = 65_536;
-/// The longest backlog of a follower, in bytes; beyond it the backlog is dropped.
+/// A subscriber's backlog is dropped when it exceeds this size.
 pub const BACKLOG_BYTES_MAX: usize = 4 << 20;
 /// Bytes after which a batch is full.
 const BATCH_BYTES: usize = 1 << 20;
 /// Memory of a record beside its payload, in bytes.
 pub const RECORD_BYTES: usize = 48;
 
-/// One follower of one job.
+/// A client's subscription to one job's decisions.
 #[derive(Debug)]
 pub struct Follower {
     pub uuid: JobUuid,
-    /// It may be asked to merge.
+    /// The subscriber may be asked to merge the job's results.
     pub may_merge: bool,
-    /// It only watches, and does not count as a command of the job.
+    /// The subscriber only watches, and does not count as an attached client.
     pub is_passive: bool,
-    /// Nothing is sent before this record of the journal is on disk: the state it starts from waits for it too.
+    /// Nothing is sent, not even the initial state, before this journal record is durable.
     pub ready_at: u64,
-    /// The last decision that it was sent.
+    /// The last decision sent to the subscriber.
     pub(super) sent: u64,
-    /// The last decision that it has acknowledged.
+    /// The last decision that the subscriber has acknowledged.
     pub(super) taken: u64,
     pub(super) waiting: VecDeque<RecordBytes>,
     pub(super) waiting_bytes: usize,
     /// The last decision of the job on disk.
     pub(super) durable: u64,
-    /// The last decision that it was told is on disk.
+    /// The last decision announced to the subscriber as durable.
     durable_told: u64,
-    /// Its backlog was dropped: it needs the whole state.
+    /// The backlog was dropped, so the subscriber needs the job's whole state.
     pub wants_state: bool,
     pub(super) ended: Option<u8>,
 }
 
-/// A batch for a follower.
+/// Consecutive decisions of a job, sent to a subscriber in one message.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Batch {
-    /// The number of the first decision in it.
+    /// Sequence number of the first record.
     pub first_seq: u64,
     pub records: Vec<RecordBytes>,
     /// All decisions up to this one are on disk.
@@ -50,7 +50,7 @@ pub struct Batch {
 }
 
 impl Follower {
-    /// A follower that has all decisions up to `have`.
+    /// Creates a subscriber that has all decisions up to `have`.
     #[must_use]
     pub fn new(uuid: JobUuid, may_merge: bool, have: u64) -> Self {
         Self {
@@ -84,25 +84,25 @@ impl Follower {
         (self.waiting, self.waiting_bytes, self.wants_state) = (VecDeque::new(), 0, true);
     }
 
-    /// Whether it has acknowledged enough to be sent more.
+    /// Whether the subscriber has acknowledged enough to be sent more.
     #[must_use]
     pub fn has_credit(&self) -> bool {
         self.sent.saturating_sub(self.taken) < AHEAD_MAX
     }
 
-    /// It was sent the state as of decision `seq`.
+    /// Records that the job's state as of decision `seq` was sent.
     pub fn on_state(&mut self, seq: u64, ready_at: u64) {
         (self.sent, self.taken, self.wants_state) = (seq, seq, false);
         (self.ready_at, self.durable_told) = (ready_at, 0);
     }
 
-    /// It acknowledges all decisions up to `seq`.
+    /// Records the acknowledgement of all decisions up to `seq`.
     pub fn on_window(&mut self, seq: u64) {
-        // Never more than it was sent, whatever it claims.
+        // A subscriber cannot acknowledge more than it was sent.
         self.taken = self.taken.max(seq.min(self.sent));
     }
 
-    /// The next batch, if there is news and the follower has credit.
+    /// Returns the next batch, if there is something new and the subscriber has credit.
     pub fn next_batch(&mut self) -> Option<Batch> {
         if self.wants_state {
             return None;
@@ -125,7 +125,6 @@ impl Follower {
         Some(Batch { first_seq, records, durable_seq: self.sent })
     }
 
-    /// An empty batch, as a keep-alive.
     #[must_use]
     pub fn sign_of_life(&self) -> Batch {
         Batch { first_seq: self.sent + 1, records: Vec::new(), durable_seq: self.durable_told }

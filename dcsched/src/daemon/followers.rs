@@ -1,7 +1,6 @@
-//! Commands that follow jobs: what each was sent, its backlog, and its credit. Only decisions that are on
-//! disk are sent, so that no crash takes back what a follower has. A follower that does not read costs a
-//! bounded amount of memory: beyond that its backlog is dropped, and when it reads again it gets the job's
-//! whole state.
+//! Tracks the clients that subscribe to jobs. Only durable decisions are sent, so that a crash cannot revoke what a
+//! subscriber has seen. A subscriber that does not read costs bounded memory: its backlog is dropped, and it gets the
+//! job's whole state when it reads again.
 
 use super::follower::{Follower, RECORD_BYTES};
 use super::links::LinkId;
@@ -10,19 +9,19 @@ use dc_model::{JobUuid, Record};
 use dcsched_core::cluster::{JobId, NodeId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// The newest decisions of a job, kept for followers that reconnect.
+/// Number of a job's newest decisions kept for subscribers that reconnect.
 const HISTORY_MAX: usize = 1024;
 const HISTORY_BYTES_MAX: usize = 256 << 10;
 
 #[derive(Debug, Default)]
 struct Followed {
     followers: BTreeMap<LinkId, Follower>,
-    /// The newest decisions, the last of which has the number `last`.
+    /// The newest decisions, ending with number `last_seq`.
     history: VecDeque<RecordBytes>,
     history_bytes: usize,
     last: u64,
     durable: u64,
-    /// `Some` while the job wants to be merged, with the link that was asked to.
+    /// `Some` while the job needs a merge; holds the connection that was asked to do it, if any.
     merge: Option<Option<LinkId>>,
 }
 
@@ -31,26 +30,26 @@ pub struct Followers {
     jobs: BTreeMap<JobId, Followed>,
     by_link: BTreeMap<LinkId, BTreeSet<JobId>>,
     dirty: BTreeSet<(LinkId, JobId)>,
-    /// Nodes whose rows are to be sent to followers.
+    /// Nodes whose rows are to be sent to subscribers.
     pub nodes: BTreeSet<NodeId>,
 }
 
-/// What a follower that reconnects is sent.
+/// How a reconnecting subscriber is brought up to date.
 #[derive(Debug, PartialEq, Eq)]
 pub enum CatchUp {
-    /// The decisions that it lacks, if any.
+    /// Send the missing decisions, if any.
     Records,
     State,
 }
 
 impl Followers {
-    /// Whether the job is or was followed, or a follower is expected: its decisions are kept for that.
+    /// Whether the job's decisions are being kept, because it has, had or expects a subscriber.
     #[must_use]
     pub fn knows(&self, job: JobId) -> bool {
         self.jobs.contains_key(&job)
     }
 
-    /// A decision was made in a job.
+    /// Queues a job's new decision for its subscribers, and adds it to the history.
     pub fn on_record(&mut self, job: JobId, seq: u64, record: &Record) {
         let (kind, payload) = dc_spool::journal::to_payload(record);
         let bytes = RecordBytes { kind, payload };
@@ -72,7 +71,7 @@ impl Followers {
         }
     }
 
-    /// A job's decisions up to this one are on disk.
+    /// Marks a job's decisions up to `seq` as durable.
     pub fn on_durable(&mut self, job: JobId, seq: u64) {
         let Some(followed) = self.jobs.get_mut(&job) else { return };
         followed.durable = followed.durable.max(seq);
@@ -82,7 +81,7 @@ impl Followers {
         }
     }
 
-    /// A job has ended: its followers are told after all its decisions.
+    /// Records a job's end. Subscribers are notified after all its decisions.
     pub fn on_ended(&mut self, job: JobId, status: u8) {
         let Some(followed) = self.jobs.get_mut(&job) else { return };
         followed.merge = None;
@@ -96,8 +95,8 @@ impl Followers {
         }
     }
 
-    /// Adds a follower of a job whose last decision is `seq`; the command has all up to `after`. Says what it
-    /// lacks; the caller sends the state, if that is it.
+    /// Adds a subscriber that has all decisions up to `after`, to a job whose last decision is `seq`. If the result is
+    /// `State`, the caller must send the state.
     pub fn attach(
         &mut self,
         link: LinkId,
@@ -129,14 +128,14 @@ impl Followers {
         if by_records { CatchUp::Records } else { CatchUp::State }
     }
 
-    /// Tells a follower of the end of a job that had ended before it attached.
+    /// Sets the exit status for a subscriber that attached after the job had ended.
     pub fn tell_ended(&mut self, link: LinkId, job: JobId, status: u8) {
         if let Some(follower) = self.get_mut(link, job) {
             follower.ended = Some(status);
         }
     }
 
-    /// A follower acknowledges all decisions up to `seq`.
+    /// Records a subscriber's acknowledgement of all decisions up to `seq`.
     pub fn on_window(&mut self, link: LinkId, job: JobId, seq: u64) {
         if let Some(follower) = self.get_mut(link, job) {
             follower.on_window(seq);
@@ -148,8 +147,8 @@ impl Followers {
         self.jobs.get_mut(&job)?.followers.get_mut(&link)
     }
 
-    /// Whether the follower still lacks a decision, or the state it starts from is not on disk yet
-    /// (`durable`: the last record of the journal that is).
+    /// Whether the subscriber still lacks a decision, or its initial state is not durable. `durable` is the last
+    /// durable journal record.
     #[must_use]
     pub fn is_behind(&self, link: LinkId, job: JobId, durable: u64) -> bool {
         let follower = self.jobs.get(&job).and_then(|followed| followed.followers.get(&link));
@@ -158,7 +157,7 @@ impl Followers {
         })
     }
 
-    /// The commands that are attached to a job, without watchers.
+    /// Number of clients attached to a job, not counting passive watchers.
     #[must_use]
     pub fn count(&self, job: JobId) -> u32 {
         let followers = self.jobs.get(&job).into_iter().flat_map(|followed| followed.followers.values());
@@ -170,7 +169,7 @@ impl Followers {
         followers.map(|(link, follower)| (*link, follower.uuid))
     }
 
-    /// All connections that follow something.
+    /// All connections with a subscription.
     pub fn links(&self) -> impl Iterator<Item = LinkId> + '_ {
         self.by_link.keys().copied()
     }
@@ -180,7 +179,7 @@ impl Followers {
         self.by_link.get(&link).map_or_else(Vec::new, |jobs| jobs.iter().copied().collect())
     }
 
-    /// Removes a connection. Gives the jobs that it was attached to, and whether it was to merge each.
+    /// Removes a connection. Returns the jobs that it was attached to, each with whether it had been asked to merge.
     pub fn drop_link(&mut self, link: LinkId) -> Vec<(JobId, bool)> {
         let jobs = self.by_link.remove(&link).unwrap_or_default();
         let detach = |job| {
@@ -202,7 +201,7 @@ impl Followers {
         was_merging
     }
 
-    /// Removes a follower that was told the job's end.
+    /// Removes a subscriber that has been sent the job's end.
     pub fn forget(&mut self, link: LinkId, job: JobId) {
         self.detach(link, job);
         if let Some(jobs) = self.by_link.get_mut(&link) {
@@ -220,12 +219,12 @@ impl Followers {
         }
     }
 
-    /// A job wants to be merged by a follower that may.
+    /// Marks a job as needing a merge by an authorized subscriber.
     pub fn want_merge(&mut self, job: JobId) {
         self.jobs.entry(job).or_default().merge = Some(None);
     }
 
-    /// Picks the follower to merge a job that wants it: the one that came first.
+    /// Picks the earliest authorized subscriber to merge a job that needs it.
     pub fn take_merger(&mut self, job: JobId) -> Option<(LinkId, JobUuid)> {
         let followed = self.jobs.get_mut(&job)?;
         if followed.merge != Some(None) {
@@ -236,7 +235,7 @@ impl Followers {
         Some((*link, follower.uuid))
     }
 
-    /// Whether this connection was asked to merge; clears that.
+    /// Clears a job's merge request if it was assigned to this connection, and returns whether it was.
     pub fn take_merged(&mut self, link: LinkId, job: JobId) -> bool {
         let Some(followed) = self.jobs.get_mut(&job).filter(|it| it.merge == Some(Some(link))) else {
             return false;
@@ -245,12 +244,12 @@ impl Followers {
         true
     }
 
-    /// Takes the followers that have news.
+    /// Takes the subscribers that have something to be sent.
     pub fn take_dirty(&mut self) -> BTreeSet<(LinkId, JobId)> {
         std::mem::take(&mut self.dirty)
     }
 
-    /// Puts followers back for the next turn.
+    /// Queues subscribers again for the next loop iteration.
     pub fn put_dirty(&mut self, of: impl IntoIterator<Item = (LinkId, JobId)>) {
         self.dirty.extend(of);
     }

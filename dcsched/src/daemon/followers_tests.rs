@@ -1,4 +1,4 @@
-//! Followers get decisions in order, each once, with bounded memory.
+//! Tests that subscribers get decisions in order, each once, with bounded memory.
 
 use super::*;
 use crate::daemon::follower::{AHEAD_MAX, BACKLOG_BYTES_MAX};
@@ -64,7 +64,7 @@ fn who_comes_back_gets_what_it_lacks_or_the_state() {
     assert_eq!(all.attach(102, 1, follower(), 11, 10), CatchUp::Records);
 }
 
-/// Otherwise it would be asked to merge before it knows the results.
+/// Otherwise the subscriber would be asked to merge before it knows the results.
 #[test]
 fn one_whose_state_waits_for_the_disk_is_behind() {
     let mut all = Followers::default();

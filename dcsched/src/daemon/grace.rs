@@ -1,11 +1,11 @@
-//! Tells users who ask for a longer grace period than the site allows. The bound itself is in each starter's first
-//! message (`submission.rs`).
+//! Warns users who ask for a longer grace period than the site allows. The limit itself is applied in each starter's
+//! first message (`submission.rs`).
 
 use super::Daemon;
 use dc_model::job::JobOptions;
 
 impl Daemon {
-    /// A job with the default has asked for nothing.
+    /// Returns a warning if the job's grace period exceeds the site's limit. The default period never warns.
     pub(super) fn grace_warning(&self, options: &JobOptions) -> Option<String> {
         let (asked_ms, most_ms) = (options.grace_ms, self.settings.grace_max_ms);
         (asked_ms > most_ms && asked_ms != JobOptions::default().grace_ms).then(|| {

@@ -1,29 +1,29 @@
-//! The heap's pages, by calls of libc that have no safe wrapper. A heap that grows gets huge pages. The memory
-//! of ended large jobs is returned to the system: it is free but fragmented, so the allocator keeps it. After
-//! sixty jobs with lists of 10 MB that is gigabytes.
+//! Heap tuning through libc calls that have no safe wrapper. A growing heap gets huge pages. The memory of ended large
+//! jobs is returned to the system, because it is fragmented and the allocator would keep it: gigabytes after sixty jobs
+//! with lists of 10 MB.
 #![allow(unsafe_code)]
 
 use nix::libc;
 
 /// The heap is moved to huge pages each time it has grown by this much.
 const GROWTH_BYTES: usize = 8 << 20;
-/// Linux has it from 6.1 on, and refuses it before.
+/// Available from Linux 6.1; older kernels reject it.
 const MADV_COLLAPSE: libc::c_int = 25;
 
 /// Moves the main thread's heap to huge pages as it grows. With thousands of running jobs a decision touches
 /// memory all over it, and spends a good part of its time on page tables.
 ///
-/// Each range is collapsed once. `MADV_HUGEPAGE` would let the kernel fill in again what [`give_back`] frees.
+/// Each range is collapsed once. `MADV_HUGEPAGE` would let the kernel fill in again what [`trim_heap`] frees.
 #[derive(Debug)]
 pub struct HugePages {
-    /// The address up to which that is done; `None` where the system uses huge pages always or never.
+    /// The heap is collapsed up to this address. `None` if the system uses huge pages always or never.
     end: Option<usize>,
     /// 2 MiB on a host with pages of 4 KiB, and up to 512 MiB with larger ones.
     page_bytes: usize,
 }
 
 impl HugePages {
-    /// For all that is allocated from now on.
+    /// Creates a collapser for memory allocated from now on.
     #[must_use]
     pub fn from_here() -> Self {
         let read = |name| {
@@ -34,7 +34,7 @@ impl HugePages {
         Self { end: is_wanted.then(|| heap_end(page_bytes) + page_bytes), page_bytes }
     }
 
-    /// Collapses what the heap has grown by, in a thread of its own. Makes no system call otherwise.
+    /// Collapses the heap's new pages in a background thread. Makes no system call unless the heap has grown enough.
     pub fn follow(&mut self) {
         let Some(from) = self.end else { return };
         let to = heap_end(self.page_bytes);
@@ -56,12 +56,12 @@ fn heap_end(huge_page_bytes: usize) -> usize {
     end - end % huge_page_bytes
 }
 
-/// Without a thread the work is left out: nothing depends on it.
+/// Runs optional work in a new thread, or skips it if no thread can be started.
 fn in_background(work: impl FnOnce() + Send + 'static) {
     let _ = std::thread::Builder::new().name("heap".to_owned()).spawn(work);
 }
 
-/// Gives the free pages of the heap back to the system, in a thread of its own.
+/// Returns the heap's free pages to the system, in a background thread.
 pub fn give_back() {
     #[cfg(target_env = "gnu")]
     let trim = || {

@@ -15,7 +15,7 @@ use std::sync::mpsc::{Sender, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// The limit for a client's request, and for the loop's answer.
+/// Timeout for a client's request, and for the event loop's reply.
 const PATIENCE: Duration = Duration::from_secs(5);
 const REQUEST_BYTES_MAX: usize = 8 << 10;
 const HEADERS_MAX: usize = 64;
@@ -38,7 +38,7 @@ pub struct Request {
     pub answer: Sender<Result<String, String>>,
 }
 
-/// Listens at the place; an error is one line.
+/// Starts the HTTP server at this address. Errors are one line.
 pub fn serve(place: &Place, policy: LocalPolicy) -> Result<Inbox<Request>, String> {
     let accept: Box<dyn Fn() -> Option<OwnedFd> + Send> = match place {
         Place::Tcp(at) => {
@@ -114,7 +114,7 @@ fn converse(mut stream: File, post: &Post<Request>) {
     write_in_time(&mut stream, (head + if method == "HEAD" { "" } else { &body }).as_bytes());
 }
 
-/// The page of a large cluster does not fit into the socket's buffer.
+/// Writes the response within the timeout. The page of a large cluster does not fit into the socket's buffer.
 fn write_in_time(stream: &mut File, mut bytes: &[u8]) -> Option<()> {
     let began = Instant::now();
     fcntl(&*stream, FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).ok()?;

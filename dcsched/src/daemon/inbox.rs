@@ -19,7 +19,7 @@ pub struct Post<T> {
 }
 
 impl<T> Post<T> {
-    /// If the loop has ended, the item is dropped.
+    /// Sends an item and wakes the event loop. If the loop has ended, the item is dropped.
     pub fn send(&self, item: T) {
         let _ = self.sender.send(item);
         let _ = self.ready.write(1);

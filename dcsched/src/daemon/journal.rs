@@ -13,22 +13,22 @@ use std::collections::{BTreeMap, VecDeque};
 use std::os::fd::BorrowedFd;
 use tracing::{info, warn};
 
-/// A snapshot is due when the records to be replayed have [`SNAPSHOT_TAIL_FACTOR`] times the bytes of the
-/// state, within these bounds; and never before they have as many as the state.
+/// A snapshot is due when the records to replay reach [`SNAPSHOT_TAIL_FACTOR`] times the size of the state, clamped to
+/// these bounds, and never before they reach the size of the state.
 const SNAPSHOT_TAIL_BYTES_MIN: u64 = 16 << 20;
 const SNAPSHOT_TAIL_BYTES_MAX: u64 = 64 << 20;
 /// A queued job takes far fewer bytes in the state than in the journal, but about as long to write.
 const SNAPSHOT_TAIL_FACTOR: u64 = 4;
 
-/// Above this many bytes waiting for the store, commands are not read.
+/// Clients are not read while this many bytes wait for the store.
 const HOLD_COMMANDS_BYTES: usize = 4 << 20;
-/// Above this, nodes are not read either. Up to here their leases are renewed, however slow the disk; the
-/// longest submission is allowed for.
+/// Nodes are not read either while this many bytes wait. Below that, leases are renewed however slow the disk is.
+/// Allows for the largest submission.
 const HOLD_ALL_BYTES: usize = (64 << 20) + dc_model::cluster::SUBMIT_BYTES_MAX;
 
 /// The most submissions of one user that are not durable yet. Other users' records are synced with them.
 const UNSYNCED_JOBS_MAX: usize = 64;
-/// The same while no other user is connected.
+/// Replaces [`UNSYNCED_JOBS_MAX`] while no other user is connected.
 const UNSYNCED_JOBS_ALONE_MAX: usize = 512;
 
 pub(crate) fn is_snapshot_due(tail_bytes: u64, snapshot_bytes: u64) -> bool {
@@ -36,7 +36,7 @@ pub(crate) fn is_snapshot_due(tail_bytes: u64, snapshot_bytes: u64) -> bool {
     tail_bytes > due.clamp(SNAPSHOT_TAIL_BYTES_MIN, SNAPSHOT_TAIL_BYTES_MAX).max(snapshot_bytes)
 }
 
-/// One record on its way into the store.
+/// A record that the store has not accepted yet.
 #[derive(Debug)]
 struct Waiting {
     kind: u16,
@@ -45,7 +45,7 @@ struct Waiting {
     completes: Option<u64>,
 }
 
-/// Whose messages are not read for a while, because the disk is behind.
+/// Which peers are not read for now, because the disk is behind.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Holds {
     Nobody,
@@ -64,9 +64,9 @@ pub struct News {
 #[derive(Debug)]
 pub struct Journal {
     store: Store,
-    /// Where this run began.
+    /// The journal position at which this run of dcsched started.
     start: Position,
-    /// A node has seen records that it lacks.
+    /// A node has seen records that this journal lacks.
     pub is_old_copy: bool,
     /// Records that the store has not taken yet, in order.
     waiting: VecDeque<Waiting>,
@@ -81,7 +81,7 @@ pub struct Journal {
     /// The last decision that is completely in the store.
     last_decision: u64,
     is_full: bool,
-    /// The exhausted reserve was logged.
+    /// The warning about the exhausted disk reserve has been logged.
     is_exhausted: bool,
     wants_sync: bool,
     tail_bytes: u64,
@@ -114,7 +114,7 @@ impl Journal {
         }
     }
 
-    /// Readable when [`Journal::on_progress`] has news.
+    /// Readable when [`SchedulerJournal::on_progress`] has an update.
     #[must_use]
     pub fn ready_fd(&self) -> BorrowedFd<'_> {
         self.store.ready_fd()
@@ -147,7 +147,7 @@ impl Journal {
         self.push()
     }
 
-    /// Appends a record that is no decision of the core.
+    /// Appends an auxiliary record: one that is no decision of the core.
     pub fn note(&mut self, kind: u16, payload: Vec<u8>) -> Result<(), StoreError> {
         self.waiting_bytes += payload.len();
         self.waiting.push_back(Waiting { kind, payload, completes: None });
@@ -239,7 +239,8 @@ impl Journal {
         self.waiting.is_empty()
     }
 
-    /// The same, within this user's share of a sync. `is_alone`: no other user is connected.
+    /// Whether a user's new job can be written at once, within the user's share of a sync. `is_alone`: no other user is
+    /// connected.
     #[must_use]
     pub fn has_room_for(&self, uid: u32, is_alone: bool) -> bool {
         let share = if is_alone { UNSYNCED_JOBS_ALONE_MAX } else { UNSYNCED_JOBS_MAX };
@@ -247,7 +248,7 @@ impl Journal {
         self.has_room() && oldest.is_none_or(|mark| self.is_durable(*mark))
     }
 
-    /// Starts making all appended records durable together: once a turn.
+    /// Starts one sync for all appended records. Called once per loop iteration.
     pub fn sync(&mut self) {
         if std::mem::take(&mut self.wants_sync) {
             self.store.sync();
@@ -259,7 +260,7 @@ impl Journal {
         self.store.beat();
     }
 
-    /// Takes the store's progress.
+    /// Collects the store's progress: durable records, disk space and snapshots.
     ///
     /// # Errors
     /// When the journal has stopped: nothing more will be durable.
@@ -284,7 +285,7 @@ impl Journal {
                 self.is_full = true;
                 news.space = Some(false);
             }
-            // `push` has found it full, but the core does not know yet.
+            // `flush_queued` has found the disk full, but the core does not know yet.
             (true, Some(_)) => news.space = Some(false),
             (true, None) => {
                 info!("there is space for the journal again");
@@ -304,7 +305,7 @@ impl Journal {
                 );
             }
             Some(Err(error)) => {
-                // The journal goes on; the next try follows after more records.
+                // The journal continues; the snapshot is retried after more records.
                 self.is_making_snapshot = false;
                 self.snapshot_bytes = self.snapshot_bytes.saturating_add(self.tail_bytes);
                 warn!("cannot write a snapshot: {error}");
@@ -315,7 +316,7 @@ impl Journal {
         Ok(news)
     }
 
-    /// Whether a snapshot is due: then [`Journal::snapshot`] takes the state.
+    /// Whether a snapshot is due. If so, pass the state to [`SchedulerJournal::snapshot`].
     #[must_use]
     pub fn wants_snapshot(&self) -> bool {
         let is_idle = !self.is_making_snapshot && !self.is_full && self.waiting.is_empty();
@@ -330,7 +331,7 @@ impl Journal {
             Err(SnapshotError::Stopped(error)) => return Err(error),
             Err(error) => warn!("cannot write a snapshot: {error}"),
         }
-        // No new snapshot before news of this one.
+        // No new snapshot starts before this one is reported.
         self.tail_bytes = 0;
         Ok(())
     }

@@ -1,5 +1,5 @@
-//! What the daemon keeps of jobs outside the core: decoded records, for launches, and names, for lists. All
-//! of it can be rebuilt.
+//! The daemon's cache of job data outside the core: decoded records for launches, and names for listings. All of it can
+//! be rebuilt.
 
 use dc_model::job::RunInputs;
 use dc_model::job::{Array, JobRecord};
@@ -17,7 +17,6 @@ pub struct Described {
     pub inputs: RunInputs,
 }
 
-/// A job's size.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Outline {
     pub ranks: u32,
@@ -33,7 +32,7 @@ impl Outline {
     }
 }
 
-/// A job's progress.
+/// How many of a job's subtasks and cells are done.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Tally {
     pub done: u32,
@@ -67,10 +66,10 @@ pub struct Known {
     pub arrays: BTreeMap<JobId, Array>,
     /// Reasons of failed jobs, looked up on the first request.
     pub reasons: BTreeMap<JobId, String>,
-    /// For jobs whose starters since submission are all known: the nodes that had one.
+    /// The nodes that have had a starter, for jobs whose starters since submission are all known.
     had: BTreeMap<JobId, BTreeSet<NodeId>>,
-    /// Orders of reruns and `--no-requeue` jobs wait until the journal is durable up to this mark: a launch that a crash has
-    /// erased would be repeated.
+    /// Launches of reruns and `--no-requeue` jobs wait until the journal is durable up to this mark: a launch that a
+    /// crash erased would be repeated.
     pub launch_marks: BTreeMap<JobUuid, u64>,
     /// Subtasks of all jobs that have not ended.
     pub subtasks: u64,
@@ -116,7 +115,7 @@ impl Known {
         self.described.remove(&job);
     }
 
-    /// A job is opened on a node; true if that is certainly the first time.
+    /// Records that a job gets a starter on a node. Returns true if that is certainly the first time.
     pub fn on_opened(&mut self, job: JobId, node: NodeId) -> bool {
         self.had.get_mut(&job).is_some_and(|nodes| nodes.insert(node))
     }
@@ -129,7 +128,7 @@ impl Known {
         let record = dc_spool::job::decode(&view.record()).ok()?;
         let inputs = RunInputs::decode(&view.wants().inputs).ok()?;
         let described = Arc::new(Described { record, inputs });
-        // A whole queue may be cancelled at once.
+        // Ended jobs are not cached: a whole queue may be cancelled at once.
         if view.ended().is_none() {
             self.described.insert(job, Arc::clone(&described));
         }
@@ -146,7 +145,7 @@ impl Known {
         self.names.get(&uuid).map_or("", String::as_str)
     }
 
-    /// A job's progress: counted once, then updated by [`Known::on_record`].
+    /// Returns a job's completion. It is counted once, then updated by [`JobCache::on_record`].
     pub fn tally(&mut self, view: &JobView<'_>) -> Tally {
         let (id, outline) = (view.id, self.outline(view.id));
         if let Some(job) = view.job() {
@@ -167,7 +166,7 @@ impl Known {
         }
     }
 
-    /// A decision in a job.
+    /// Updates a job's cached completion after a decision.
     pub fn on_record(&mut self, id: JobId, record: &Record, cells: impl FnOnce(SubtaskId) -> u64) {
         match record {
             Record::Done { subtask, .. } => {

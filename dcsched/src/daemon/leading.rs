@@ -1,5 +1,5 @@
-//! What the daemon does as the leader of a fail-over: it pauses without a lease, journals the files of keys, and
-//! hands the leadership over.
+//! The daemon's duties as fail-over leader: it pauses without a lease, journals the key files, and hands the leadership
+//! over.
 
 use super::authority::{Party, Verb};
 use super::journal::Holds;
@@ -17,7 +17,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use tracing::{info, warn};
 
-/// A hand-over that ends the loop.
+/// A decision to hand the leadership to another member. It ends the event loop.
 #[derive(Debug)]
 struct HandOver {
     to: String,
@@ -31,9 +31,9 @@ pub(crate) struct Leading {
     /// The previous leader, if it was another member.
     previous: Option<String>,
     hearing: Hearing,
-    /// The last time that a commit was asked for, since boot.
+    /// When a commit was last requested, since boot.
     beat: Tick,
-    /// The last time that a hand-over was considered, since boot.
+    /// When a hand-over was last considered, since boot.
     checked: Tick,
     /// Answers to joins that wait until the journal is durable up to a mark.
     joins: VecDeque<(u64, LinkId, Result<Joined, JoinRefused>)>,
@@ -64,7 +64,7 @@ impl Leading {
         Err(Failed::StepsDown(format!("it hands over to {to}, {why}")))
     }
 
-    /// When a commit is next asked for, since boot.
+    /// When the next heartbeat commit is due, since boot.
     fn beat_due(&self) -> Tick {
         self.leader.status().lease.beat_due().max(self.beat + self.leader.timing.beat_ns() / 2)
     }
@@ -98,13 +98,13 @@ impl Daemon {
         Ok(())
     }
 
-    /// When [`Daemon::hold_lease`] is to be called, on the scheduler's axis.
+    /// When [`Daemon::ensure_leader_lease`] must next be called, as a scheduler tick.
     pub(super) fn beat_due(&self) -> Option<Tick> {
         let due = self.leading.as_ref()?.beat_due();
         Some(clock::now() + due.saturating_sub(clock::since_boot()))
     }
 
-    /// Hands over if another member would serve better.
+    /// Hands the leadership over if this host's disk is full or most nodes are silent.
     pub(super) fn check_fitness(&mut self) {
         let Some(leading) = self.leading.as_mut().filter(|it| !it.hands_over()) else { return };
         let (timing, since_boot) = (leading.leader.timing, clock::since_boot());
@@ -121,7 +121,6 @@ impl Daemon {
         }
     }
 
-    /// Hands over if most nodes are silent.
     fn check_hearing(&mut self) {
         let Some(leading) = &mut self.leading else { return };
         let (timing, since_boot, now) = (leading.leader.timing, clock::since_boot(), clock::now());
@@ -154,7 +153,7 @@ impl Daemon {
         payloads.into_iter().try_for_each(|payload| self.note((KEYS, payload)))
     }
 
-    /// Sends the answer to a change of keys, once every later leader would have the change.
+    /// Replies to a key change once every later leader would have the change.
     pub(super) fn answer_with_keys(&mut self, link: LinkId, answer: &ToClient) -> Result<(), Failed> {
         self.share_keys()?;
         if self.leading.is_some() {
@@ -165,7 +164,7 @@ impl Daemon {
         Ok(())
     }
 
-    /// The same for a join.
+    /// Replies to a join once every later leader would have the new key.
     pub(super) fn answer_join(
         &mut self,
         link: LinkId,
@@ -195,7 +194,7 @@ impl Daemon {
         }
     }
 
-    /// Empty without fail-over, and until etcd was read.
+    /// The fail-over members. Empty without fail-over, and until etcd has been read.
     pub(super) fn members(&self) -> Vec<Member> {
         self.leading.as_ref().map(|it| it.leader.status().members.clone()).unwrap_or_default()
     }
@@ -205,7 +204,7 @@ impl Daemon {
         self.leading.as_ref()?.previous.as_deref()
     }
 
-    /// Why no new jobs are taken.
+    /// Why new jobs are refused, if a lagging standby has filled the etcd log.
     pub(super) fn log_is_full(&self) -> Option<String> {
         self.leading.as_ref()?.leader.status().blocked_by.as_deref().map(crate::failover::blocked_text)
     }
@@ -242,7 +241,7 @@ impl Daemon {
         Ok(())
     }
 
-    /// Gives the name of the next leader.
+    /// Starts a hand-over to `to`, or to any ready standby if it is empty. Returns the next leader's name.
     fn hand_over(&mut self, members: &[Member], to: &str) -> Result<String, String> {
         let Some(leading) = &mut self.leading else { return Ok(String::new()) };
         let named = members.iter().find(|it| it.name == to);

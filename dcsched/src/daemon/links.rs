@@ -9,10 +9,10 @@ use dcsched_core::cluster::NodeId;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use tracing::debug;
 
-/// A connection's number; never used again.
+/// Identifies a connection. Ids are never reused.
 pub type LinkId = u64;
 
-/// Poll tokens of connections begin here; lower ones belong to other descriptors.
+/// Connections use poll tokens from here up; lower ones belong to other descriptors.
 pub const LINKS_FROM: LinkId = 64;
 
 /// Limit on a node's backlog, beside its connection's queue; a node further behind has to register again.
@@ -21,9 +21,9 @@ const NODE_BACKLOG_BYTES_MAX: usize = 64 << 20;
 /// The kind of peer, as far as it is known.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Side {
-    /// It has sent nothing yet.
+    /// The peer has sent nothing yet.
     Silent,
-    /// A node that waits for its number.
+    /// A node that waits for its id.
     Registering(NodeLink),
     Node(NodeId, NodeLink),
     Client,
@@ -31,25 +31,25 @@ pub enum Side {
 
 /// Above this backlog only urgent messages are sent.
 const CONGESTED_BYTES: usize = 1 << 20;
-/// Above this many unread bytes a command's requests are not read. A follower never has so much waiting: its
-/// acknowledgements must always be read.
+/// A client's requests are not read while it has this many unread bytes. A subscriber never has so much waiting,
+/// because its acknowledgements must always be read.
 const UNREAD_BYTES_MAX: usize = 4 << 20;
 
-/// A node's data from its registration.
+/// Data from a node's registration.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeLink {
     pub name: String,
-    /// The current run of its dcd.
+    /// The current run of the node's dcd.
     pub incarnation: Incarnation,
-    /// Digest of the keys that it knows.
+    /// Digest of the keys that the node knows.
     pub keys: [u8; 32],
 }
 
 #[derive(Debug)]
 pub enum Parked {
-    /// Its request waits for room in the journal.
+    /// The request waits for space in the journal.
     Request(Box<dc_model::cluster::FromClient>),
-    /// A thread beside the loop works on its request.
+    /// A background thread is working on the request.
     Checked,
 }
 
@@ -63,16 +63,16 @@ pub struct Link {
     pub key_name: Option<String>,
     /// The user of a local connection, counted against the user's share.
     pub local_uid: Option<u32>,
-    /// The job that a command says it runs in, and the index of its task.
+    /// The job that the client claims to run in, and the index of its array task.
     pub in_job: Option<(u64, Option<u32>)>,
-    /// Nothing more is read from it until this is over.
+    /// Nothing more is read from the connection until this request is done.
     pub parked: Option<Parked>,
     /// Messages that did not fit into the connection's queue.
     backlog: VecDeque<(u8, Vec<u8>)>,
     backlog_bytes: usize,
     interest: Interest,
     timer: Option<u64>,
-    /// It has too many unread answers: nothing is read from it until it has taken some.
+    /// The client has too many unread replies, and is not read until it has taken some.
     pub owes_reading: bool,
     /// Time of the last message sent, for keep-alives.
     pub sent_ns: u64,
@@ -82,7 +82,7 @@ pub struct Link {
 pub struct Settled {
     /// Connections that failed, with the reason, or are finished.
     pub ended: Vec<(LinkId, Option<String>)>,
-    /// Connections that have caught up on their answers: their buffered input is to be taken.
+    /// Connections that have caught up on their replies, whose buffered input is to be processed.
     pub again: Vec<LinkId>,
 }
 
@@ -118,7 +118,7 @@ impl Link {
         }
     }
 
-    /// Whether reading from it is suspended because the disk is behind.
+    /// Whether reading is paused because the disk is behind.
     #[must_use]
     pub fn is_held(&self, holds: Holds) -> bool {
         match holds {
@@ -128,7 +128,7 @@ impl Link {
         }
     }
 
-    /// Whether a command has too many unread answers to make further requests.
+    /// Whether a client has too many unread replies to make further requests.
     #[must_use]
     pub fn has_unread_answers(&mut self) -> bool {
         let waits = !self.backlog.is_empty() || self.conn.session().queued_bytes() > UNREAD_BYTES_MAX;
@@ -154,7 +154,7 @@ impl Link {
             match self.conn.send(kind, &body) {
                 Ok(()) => return Ok(()),
                 Err(SendError::Full { .. }) => {}
-                // The connection has ended, which its own event will tell.
+                // The connection has ended; its own event will report that.
                 Err(SendError::NotUp) => return Ok(()),
                 Err(error) => {
                     debug!(from = self.from, "a message of kind {kind:#04x} cannot be sent: {error}");
@@ -183,13 +183,13 @@ pub struct Links {
     all: BTreeMap<LinkId, Link>,
     by_uid: BTreeMap<u32, usize>,
     timers: BTreeSet<(u64, LinkId)>,
-    /// Used in this turn: their poll interest may have changed.
+    /// Connections used in this loop iteration, whose poll interest may have changed.
     touched: BTreeSet<LinkId>,
     last: LinkId,
 }
 
 impl Links {
-    /// Adds a connection; `None` where the poller refuses it.
+    /// Adds a connection. Returns `None` if the poller refuses it.
     pub fn add(
         &mut self,
         poller: &Poller,
@@ -210,7 +210,7 @@ impl Links {
         Some(id)
     }
 
-    /// Removes a connection and gives it back.
+    /// Removes a connection and returns it.
     pub fn remove(&mut self, id: LinkId) -> Option<Link> {
         let link = self.all.remove(&id)?;
         if let Some(at) = link.timer {
@@ -233,7 +233,7 @@ impl Links {
         self.all.get(&id)
     }
 
-    /// Gives a connection for use; its poll interest is updated by the next [`Links::settle`].
+    /// Borrows a connection, and marks it for the next [`ConnectionTable::flush_touched`].
     pub fn get_mut(&mut self, id: LinkId) -> Option<&mut Link> {
         let link = self.all.get_mut(&id)?;
         self.touched.insert(id);
@@ -244,7 +244,7 @@ impl Links {
         self.all.keys().copied().collect()
     }
 
-    /// The number of connections by the Unix socket: in all, and of this user.
+    /// Counts the Unix socket connections: in total, and of this user.
     #[must_use]
     pub fn local_counts(&self, uid: u32) -> (usize, usize) {
         (self.by_uid.values().sum(), self.by_uid.get(&uid).copied().unwrap_or(0))
@@ -271,8 +271,8 @@ impl Links {
         Some(id)
     }
 
-    /// For the connections used in this turn: writes what can be written and updates the poll interest.
-    /// Nothing is read from those that `holds` suspends.
+    /// Flushes the connections used in this loop iteration and updates their poll interest. Reading is paused as
+    /// `backpressure` says.
     pub fn settle(&mut self, poller: &Poller, holds: Holds, now_ns: u64) -> Settled {
         let mut settled = Settled::default();
         for id in std::mem::take(&mut self.touched) {

@@ -1,5 +1,5 @@
-//! Where connections come in: the Unix socket and the TLS ports, the keys they trust, and the checks of a
-//! frame before it is decoded.
+//! The scheduler's listeners: the Unix socket and the TLS ports, the keys they trust, and the rules that check a frame
+//! before it is decoded.
 
 use super::poller::{Interest, Poller};
 use super::settings::{self, Settings};
@@ -18,7 +18,8 @@ use std::sync::Arc;
 /// Limit on bytes queued for one connection: the longest message, and room for answers behind it.
 pub const OUTBOX_BYTES_MAX: usize = 20 << 20;
 
-/// Idle timeout. A command may be silent while its job runs or its user has stopped it; TCP finds dead hosts.
+/// A client may be silent while its job runs or its user has suspended it, so the timeout is long. TCP keep-alive finds
+/// dead hosts.
 const IDLE_NS: u64 = 24 * 3600 * 1_000_000_000;
 
 /// The message kinds that are accepted, by sender.
@@ -45,10 +46,10 @@ pub fn rules() -> Result<Rules, String> {
 pub const LOCAL: u64 = 2;
 /// The poll token of the first TLS port; the others follow.
 pub const PORTS: u64 = 3;
-/// The most TLS ports, so that their tokens suffice.
+/// Maximum number of TLS ports, so that their poll tokens suffice.
 const PORTS_MAX: usize = 32;
 
-/// How long accepting pauses after descriptors ran out or while all places are taken.
+/// How long accepting pauses after descriptors ran out or while the connection limit is reached.
 const PAUSE_NS: u64 = 100_000_000;
 /// Roles whose keys may connect.
 const ROLES: [Role; 3] = [Role::Node, Role::Client, Role::Submit];
@@ -73,7 +74,7 @@ pub struct TlsListener {
 
 pub struct Listeners {
     pub local: LocalListener,
-    /// TLS, where it is wanted.
+    /// `None` if no TLS address is configured.
     pub tls: Option<TlsListener>,
     /// The settings of every session.
     pub session: dc_link::Settings,
@@ -137,7 +138,7 @@ impl Listeners {
         }
     }
 
-    /// When [`Listeners::open_paused`] is to be called.
+    /// When [`SchedulerListeners::resume_if_due`] is to be called.
     #[must_use]
     pub fn due(&self) -> Option<u64> {
         self.paused.into_iter().flatten().min()
@@ -184,13 +185,13 @@ impl TlsListener {
         self.endpoint.fingerprint()
     }
 
-    /// Changes the caps, for new connections.
+    /// Changes the limits for new connections.
     pub fn set_caps(&self, caps: Caps) {
         self.gate.set_caps(caps);
     }
 
-    /// Reads the peers file again if another process has replaced it. A read error is given once, and the
-    /// peers read before stay in force.
+    /// Reloads the peers file if another process has replaced it. A read error is returned only once, and the previous
+    /// peers stay in force.
     pub fn look_at_file(&mut self) -> Result<(), String> {
         let trouble = self.peers.maybe_reload().err().map(|error| error.to_string());
         if trouble == self.trouble {
@@ -230,7 +231,6 @@ impl TlsListener {
     }
 }
 
-/// When the next key expires.
 fn next_end(peers: &Peers, now: UnixSeconds) -> Option<UnixSeconds> {
     peers.iter().filter_map(|peer| peer.not_after).filter(|end| *end > now).min()
 }

@@ -1,4 +1,4 @@
-//! Lists: answers of bounded length, split into several messages where needed.
+//! Answers requests for lists of nodes, jobs and subtasks, split into messages of bounded length.
 
 use super::Daemon;
 use super::authority::{Party, Verb};
@@ -11,7 +11,7 @@ use dcsched_core::cluster::{JobId, NodeId};
 
 const ROWS_MAX: usize = 4096;
 const SUBTASKS_MAX: u32 = 32_768;
-/// The most waiting jobs whose reason is looked up; for the others the long queue is given as the reason.
+/// Maximum number of pending jobs whose reason is looked up. For the others the long queue is shown as the reason.
 const REASONS_MAX: usize = 1000;
 
 impl Daemon {

@@ -1,5 +1,6 @@
-//! Sends the long answers of fences. All nodes are served from one copy, and each gets its next piece only when its
-//! socket has taken all other messages: memory does not grow with the nodes, and leases pass between the pieces.
+//! Sends large fence replies in pieces. All nodes are served from one copy, and each gets its next piece only when its
+//! socket has taken all other messages. So memory does not grow with the nodes, and lease renewals pass between the
+//! pieces.
 
 use super::links::LinkId;
 use super::{Daemon, clock};
@@ -10,7 +11,7 @@ use dcsched_core::cluster::NodeId;
 use std::collections::BTreeMap;
 
 pub const PIECE_BYTES: usize = 64 << 10;
-/// No more is queued while the connections hold this much of all answers.
+/// No more pieces are queued while the connections together hold this many bytes of them.
 const QUEUED_BYTES_MAX: usize = 32 << 20;
 /// How long an answer is kept after its last use, for nodes that have lost a piece.
 const KEPT_NS: u64 = 60_000_000_000;
@@ -21,7 +22,7 @@ struct Delivery {
     sent_bytes: usize,
     /// The bytes of the last piece, until the socket has taken them.
     queued_bytes: usize,
-    /// The connection that the first piece took.
+    /// The connection on which the first piece was sent.
     link: Option<LinkId>,
 }
 
@@ -52,13 +53,13 @@ struct Answer {
 pub struct LongAnswers(Vec<Answer>);
 
 impl LongAnswers {
-    /// Begins to send an answer to the senders of these parts.
+    /// Starts sending a reply to the senders of these parts.
     pub fn add(&mut self, job: JobUuid, whole: Fence, parts: &BTreeMap<NodeId, Fence>) {
         let deliveries = parts.iter().map(|(node, part)| (*node, Delivery::of(part))).collect();
         self.0.push(Answer { job, whole, deliveries, used: 0 });
     }
 
-    /// Sends the answer to this part again, unless it is on its way. Returns whether the answer is kept.
+    /// Resends the reply to this part, unless it is on its way. Returns whether the reply is still stored.
     pub fn repeat(&mut self, job: JobUuid, node: NodeId, part: &Fence) -> bool {
         let answer = self.0.iter_mut().find(|answer| (answer.job, answer.whole.id) == (job, part.id));
         answer.map(|answer| answer.deliveries.entry(node).or_insert(Delivery::of(part))).is_some()

@@ -13,7 +13,6 @@ use nix::unistd::{Uid, User};
 use std::collections::VecDeque;
 use std::path::PathBuf;
 
-/// The most characters of a job's name in a mail.
 const NAME_CHARS_MAX: usize = 100;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -37,22 +36,22 @@ struct Mail {
     mailer: MailTransport,
     job: JobId,
     uid: u32,
-    /// Addresses with commas between; empty: the user's name.
+    /// Comma-separated addresses. If empty, the user's name is used.
     to: String,
     subject: String,
-    /// No line begins with a user's text: `~` there would be an escape of mail(1).
+    /// No line may begin with user-supplied text: mail(1) treats `~` there as an escape.
     body: String,
 }
 
 #[derive(Debug, Default)]
 pub struct Mails {
-    /// Each with the journal's mark of its event.
+    /// Mails whose events are not durable yet, each with the event's journal mark.
     undurable: VecDeque<(u64, Mail)>,
     pub runner: Runner,
 }
 
 impl Mail {
-    /// Blocks.
+    /// Sends the mail. Blocks.
     fn send(self) -> Result<(), String> {
         let user = || User::from_uid(Uid::from_raw(self.uid)).ok().flatten().map(|user| user.name);
         let to = if self.to.is_empty() { user().ok_or("its user has no name")? } else { self.to.clone() };
@@ -96,7 +95,7 @@ impl Daemon {
         wrong.map(|to| format!("no mail will be sent: --mail-user {} is not an address", plain(to)))
     }
 
-    /// Call after the decision is appended.
+    /// Queues the mail that a decision triggers, if any. Call after the decision is appended.
     pub(super) fn mail_for(&mut self, decision: &ClusterRecord) {
         use ClusterRecord::{Interrupted, Job, JobBegan, Requeued};
         let (Job { job, .. } | JobBegan { job, .. } | Interrupted { job, .. } | Requeued { job }) = *decision

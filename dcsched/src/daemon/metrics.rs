@@ -13,7 +13,7 @@ use std::os::fd::BorrowedFd;
 
 const HEALTHY: &str = "1 if /health answers ok";
 
-/// The families of every member of a fail-over.
+/// Writes the metrics that every fail-over member has.
 fn add_role(text: &mut String, is_leader: bool, has_quorum: bool) {
     family(text, "leader", "1 if this member leads", "", [("", u8::from(is_leader))]);
     family(
@@ -67,7 +67,7 @@ impl Metrics {
     }
 }
 
-/// Appends a metric. Each sample has a value for `label`, or an empty text.
+/// Appends a metric family. Each sample has a value for `label`, or an empty string.
 fn family<'a, V: Display>(
     text: &mut String,
     name: &str,
@@ -115,7 +115,7 @@ impl Daemon {
         self.books.trouble.clone().map_or(Ok(()), Err)
     }
 
-    /// Takes time for each node and each running job, and for a bounded number of waiting jobs.
+    /// Renders `/metrics`. The cost grows with the nodes, the running jobs and a bounded number of pending jobs.
     fn metrics_text(&self) -> String {
         let begun = self.noted.ledger.begun().filter_map(|id| self.core.job(id));
         let running = begun.filter(|view| rows::state(view) != "waiting").count() as u64;
@@ -172,7 +172,7 @@ impl Daemon {
         text + "# EOF\n"
     }
 
-    /// The facts behind the conditions of dc-alarms(7).
+    /// Writes the measurements behind the conditions of dc-alarms(7).
     fn add_conditions(&self, text: &mut String) {
         let (mut lost, mut drained, mut spools) = (Vec::new(), Vec::new(), Vec::new());
         for node in self.own_nodes() {

@@ -1,8 +1,8 @@
-//! The daemon: an event loop around the core of a cluster. Connections, the journal and signals are its
-//! events; decisions are first recorded, then sent. Nothing is decided here.
+//! The scheduler daemon: an event loop around the cluster core. Connections, the journal and signals supply the events.
+//! The core makes all decisions; the daemon journals them first and sends them afterwards.
 //!
-//! `turn` is the loop; `nodes` and `clients` handle the messages of nodes and commands; `perform` carries out
-//! the core's actions; `journal` maps the store's numbers to the core's; `authority` says who may do what.
+//! `event_loop` is the loop; `nodes` and `requests` handle messages from nodes and clients; `actions` carries out the
+//! core's actions; `journal` makes decisions durable.
 
 mod alarms;
 mod arrivals;
@@ -102,7 +102,7 @@ use std::path::PathBuf;
 use thiserror::Error;
 use warnings::Warnings;
 
-/// What a daemon is started with.
+/// Command-line options of the daemon.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Options {
     /// The configuration file, where one was named.
@@ -112,7 +112,7 @@ pub struct Options {
 /// Why the daemon ended by itself.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum Failed {
-    /// It cannot start: one line.
+    /// The daemon cannot start. The text is one line.
     #[error("{0}")]
     Begin(String),
     /// The journal has stopped: nothing is acknowledged any more.
@@ -147,7 +147,7 @@ impl From<StoreError> for Failed {
     }
 }
 
-/// A request that the core is deciding, and the link that waits for the answer.
+/// A request that the core is deciding, and the connection that waits for the reply.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Asked {
     link: LinkId,
@@ -155,7 +155,7 @@ struct Asked {
     grace_warning: Option<String>,
 }
 
-/// An answer that waits until its decision is on disk.
+/// A reply that is held back until its decision is durable.
 #[derive(Debug)]
 struct Answer {
     mark: u64,
@@ -176,31 +176,30 @@ pub struct Daemon {
     signals: Signals,
     listeners: Listeners,
     links: Links,
-    /// When the nodes are next told each other's addresses.
+    /// When the nodes are next sent each other's addresses.
     peers_due: Option<u64>,
     keys: peers::Keys,
     /// The connection of each node.
     by_node: BTreeMap<NodeId, LinkId>,
-    /// Nodes that wait for their number, by name.
+    /// Connections of nodes that wait for their id, by node name.
     registering: BTreeMap<String, LinkId>,
     facts: BTreeMap<NodeId, NodeFacts>,
-    /// The newest report of each starter that was passed on, so that none is passed on twice.
+    /// The newest report of each starter that was forwarded, so that none is forwarded twice.
     passed_on: BTreeMap<(JobUuid, NodeId, u64), u64>,
     known: Known,
     queues: queues::Queues,
     followers: Followers,
-    /// Followers whose connections are congested.
     congested: BTreeSet<(LinkId, JobId)>,
-    /// Followers to be asked to merge, once they were sent all earlier decisions.
+    /// Subscribers to be asked to merge once they have been sent all earlier decisions.
     mergers: BTreeSet<(LinkId, JobId, JobUuid)>,
     requests: BTreeMap<u64, Asked>,
     last_request: u64,
     answers: VecDeque<Answer>,
-    /// Frames for starters that are sent together at the end of the turn.
+    /// Frames for starters, sent together at the end of the loop iteration.
     orders: BTreeMap<(NodeId, JobUuid), Vec<u8>>,
     /// The nodes where a job has a starter.
     opened: BTreeMap<JobId, BTreeSet<NodeId>>,
-    /// What each starter was told of its job's nodes.
+    /// The list of its job's nodes that each starter was sent.
     places: Places,
     fences: fences::Fences,
     providers: providers::Providers,
@@ -212,19 +211,19 @@ pub struct Daemon {
     alarms: alarms::Watch,
     clocks: clocks::ClockWatch,
     cron_lateness: cron::CronLateness,
-    /// Nodes that were not asked for a starter of a job, since they are too old for this option of it.
+    /// Nodes on which a job's starter was not launched, because their version lacks the named option.
     outdated: Vec<(NodeId, JobUuid, &'static str)>,
     /// Start times of the running attempts.
     started: BTreeMap<(JobId, SubtaskId), Tick>,
     /// Jobs suspended by a signal: ranks that start later are suspended too.
     held: BTreeSet<JobId>,
-    /// Jobs that were continued after that: a node that registers anew may have missed it.
+    /// Jobs continued after a suspension. A node that registers again may have missed the signal.
     continued: BTreeSet<JobId>,
-    /// Connections with input left over from their turn.
+    /// Connections with unread input left from the last loop iteration.
     again: BTreeSet<LinkId>,
-    /// Connections to be closed at the end of the turn, and why.
+    /// Connections to close at the end of the loop iteration, with the reason.
     doomed: Vec<(LinkId, Option<String>)>,
-    /// Links whose submissions wait for room in the journal.
+    /// Connections whose submissions wait for space in the journal.
     parked: VecDeque<LinkId>,
     aside: Aside,
     noted: noted::Noted,
@@ -235,7 +234,7 @@ pub struct Daemon {
     actions: Vec<Action>,
     lines: arrivals::Lines,
     life_due: u64,
-    /// A large job has ended in this turn: its memory can be given back.
+    /// A large job ended in this loop iteration, so its memory can be returned to the system.
     has_freed: bool,
     huge_pages: HugePages,
     own_uid: u32,
@@ -252,7 +251,7 @@ impl Daemon {
         done
     }
 
-    /// Has a connection closed at the end of the turn.
+    /// Schedules a connection to be closed at the end of the loop iteration.
     fn doom(&mut self, link: LinkId, why: impl Into<String>) {
         self.doomed.push((link, Some(why.into())));
     }

@@ -1,4 +1,4 @@
-//! Messages of nodes: registrations are checked here, frames go to the core.
+//! Messages from nodes. Registrations are checked here; starters' reports go to the core.
 
 use super::authority::{self, Party, Verb};
 use super::links::{LinkId, NodeLink, Side};
@@ -13,31 +13,31 @@ use dcsched_core::cluster::{Event, JobId, NodeId, Registration, Twin};
 use std::collections::BTreeSet;
 use tracing::{info, warn};
 
-/// What is known of a node outside the core, for lists and for commands.
+/// Data about a node that is kept outside the core, for listings and clients.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct NodeFacts {
-    /// The address of its peer port.
+    /// The address of the node's peer port.
     pub address: String,
-    /// The fingerprint of its proven key; empty for a process of this host.
+    /// Fingerprint of the node's authenticated key; empty for a local process.
     pub fingerprint: String,
     /// Load average over a minute, in hundredths.
     pub load_centi: u32,
-    /// Running ranks, as it reports.
+    /// Number of running ranks that the node reports.
     pub ranks: u32,
-    /// How full the disk of its jobs' directories is; 0: unknown.
+    /// Usage of the disk with the node's job directories, in percent; 0 if unknown.
     pub spool_percent: u8,
-    /// Hardware threads of its allowed cores.
+    /// Hardware threads of the node's allowed cores.
     pub threads: u32,
     pub enforced: Option<Enforced>,
-    /// The id of its dcd's state directory.
+    /// The id of the state directory of the node's dcd.
     pub home: [u8; 16],
-    /// State directories of dcds that were turned away for having its name, and that were logged.
+    /// State directory ids of other dcds that were refused for using this node's name, and already logged.
     pub twins: BTreeSet<[u8; 16]>,
-    /// The newest version of the messages that its dcd speaks.
+    /// The newest protocol version of the node's dcd.
     pub version: u16,
-    /// The journal position that it was sent last.
+    /// The journal position last sent to the node.
     pub told_record: u64,
-    /// The due time of the last list of peers that it was sent before the other nodes.
+    /// The due time of the last address list that this node was sent ahead of the others.
     pub early_peers: Option<u64>,
 }
 
@@ -130,7 +130,7 @@ impl Daemon {
         self.orders.remove(&(node, job));
     }
 
-    /// Sends a line to the job's followers, as if its starter had said it.
+    /// Sends a line to the job's subscribers, as if from its starter.
     pub(super) fn tell_notice(&mut self, node: NodeId, job: JobUuid, text: &str) {
         let mut frame = Vec::new();
         FromStarter::Notice { text: text.to_owned() }.encode(&mut frame);
@@ -153,7 +153,7 @@ impl Daemon {
             self.on_fence(node, job, fence);
             return Ok(Ok(()));
         }
-        // Followers have seen a repeated report already.
+        // Subscribers have already seen a repeated report.
         let newest = self.passed_on.get(&(job, node, starter)).copied().unwrap_or(0);
         let is_new = seq == 0 || seq > newest;
         let id = self.core.job_by_uuid(job);
@@ -184,7 +184,7 @@ impl Daemon {
         }
     }
 
-    /// Sends to the job's followers, except congested ones: the message is only for people.
+    /// Sends an informational message to the job's subscribers, skipping congested ones.
     pub(super) fn pass_to_followers(&mut self, id: JobId, message: &ToClient) {
         let links: Vec<_> = self.followers.of(id).map(|(link, _)| link).collect();
         for link in links {
@@ -333,7 +333,7 @@ impl Daemon {
         Ok(())
     }
 
-    /// Another dcd has this one's name: logs that once, and gives the answer.
+    /// Refuses a dcd whose node name is in use. Logs that once, and returns the reason.
     fn turn_away(&mut self, registration: &Registration, twin: Twin, from: &str, has_key: bool) -> String {
         let name = &registration.name;
         let Some(node) = self.core.node_by_name(name) else { return String::new() };
@@ -372,7 +372,7 @@ impl Daemon {
         node.and_then(|node| self.by_node.get(&node)).or_else(|| self.registering.get(name)).copied()
     }
 
-    /// The core has accepted a node: sends it its number, the lease and the keys.
+    /// Sends a node that the core has accepted its id, the lease terms and the keys.
     pub(super) fn welcome(&mut self, name: &str, node: NodeId) {
         let Some(link) = self.registering.get(name).copied() else { return };
         let Some(it) = self.links.get_mut(link) else { return };

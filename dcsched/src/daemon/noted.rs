@@ -1,5 +1,5 @@
-//! Durable state beside the core's: the ledger, cron tables, notifications that are owed, and alarms. Its
-//! records (notes) stand between the decisions in the journal, and its bytes follow the core's in a snapshot.
+//! Durable state outside the core: the usage ledger, crontabs, pending notifications and alarms. Its auxiliary records
+//! are interleaved with the decisions in the journal, and its bytes follow the core's in a snapshot.
 
 use super::alarms::notes::{self as alarms, Raised};
 use super::notify::{self, Owed};
@@ -11,10 +11,10 @@ use dc_model::stored::Stored;
 use dcsched_books::ledger::Ledger;
 use dcsched_books::note::{self, Note};
 
-/// Ends a snapshot that has this state; the last byte is its version.
+/// Trailer of a snapshot that includes auxiliary state. The last byte is the version.
 const MAGIC: &[u8] = b"dcnotes\x01";
 
-/// The name of a note's record type; `None` for other types.
+/// The name of an auxiliary record type; `None` for other types.
 pub fn name(kind: u16) -> Option<&'static str> {
     match kind {
         tables::INSTALLED => Some("cron-table"),
@@ -36,7 +36,7 @@ pub struct Noted {
 }
 
 impl Noted {
-    /// Applies a record if it is a note.
+    /// Applies a record if it is an auxiliary record.
     pub fn on_record(&mut self, kind: u16, payload: &[u8]) -> Result<(), DecodeError> {
         match kind {
             tables::INSTALLED => self.cron.on_installed(payload),
@@ -55,7 +55,7 @@ impl Noted {
         self.owed.on_decision(decision);
     }
 
-    /// Appends itself to the core's state.
+    /// Appends the auxiliary state to the core's encoded state.
     pub fn after(&self, mut state: Pieces) -> Pieces {
         let core_bytes = state.len() as u64;
         let w = state.writer();
@@ -86,7 +86,7 @@ impl Noted {
 }
 
 impl super::Daemon {
-    /// Applies a note as a replay would, and appends it to the journal.
+    /// Applies an auxiliary record as a replay would, and appends it to the journal.
     pub(super) fn note(&mut self, (kind, payload): (u16, Vec<u8>)) -> Result<(), super::Failed> {
         let applied = self.noted.on_record(kind, &payload);
         applied.map_err(|error| super::Failed::System(format!("its own record of type {kind} {error}")))?;

@@ -16,18 +16,17 @@ use tracing::warn;
 
 /// The record type of a notification.
 pub const OWED: u16 = 63;
-/// A refused submission is repeated for an hour.
+/// A refused submission is retried at this interval for an hour.
 const PAUSE_NS: u64 = 10_000_000_000;
 const TRIES_MAX: u32 = 360;
-/// The most submissions in a turn of the loop.
 const TURN_MAX: usize = 64;
-/// Variables beyond this many bytes are left out, so that the note fits into one record.
+/// Variables beyond this many bytes are left out, so that the notification fits into one journal record.
 const ENV_BYTES_MAX: usize = 512 << 10;
 /// Runs the command `$1`; its output gets a file only if there is any.
 const SCRIPT: &str = r#"out=$(/bin/sh -c "$1" 2>&1); status=$?
 [ -z "$out" ] || printf '%s\n' "$out" >"dc-$DC_NOTIFY_JOB.notify"; exit $status"#;
 
-/// The note that a notification is owed once the job has ended.
+/// Encodes the journal record of a notification that is due once the job has ended.
 pub fn owed(job: JobId, uid: u32, wants: &Wants, record: &[u8]) -> (u16, Vec<u8>) {
     let mut w = Writer::new();
     w.u64(job);
@@ -46,15 +45,15 @@ struct Notification {
 
 #[derive(Default, Debug)]
 pub struct Owed {
-    /// Lasts until the next decision.
+    /// The notification just journalled. It is confirmed or dropped by the next decision.
     announced: Option<(JobId, Notification)>,
     by_job: BTreeMap<JobId, Notification>,
-    /// When each is submitted next, and how often it was refused; not durable.
+    /// Next submission time, job and number of refusals of each notification. Not durable.
     queue: BTreeSet<(Tick, JobId, u32)>,
 }
 
 impl Owed {
-    /// A note with the job's number alone gives the notification up.
+    /// Applies a notification record. One with only the job id abandons the notification.
     pub fn on_note(&mut self, payload: &[u8]) -> Result<(), DecodeError> {
         let r = &mut Reader::new(payload);
         let job = r.u64()?;
@@ -137,7 +136,7 @@ fn record(job: JobId, of: &JobRecord, command: &[u8], status: u8, state: EndStat
 }
 
 impl Daemon {
-    /// Call before the job's end is appended.
+    /// Journals a job's `--notify` command, if it has one. Call before the job's end is appended.
     pub(super) fn owe_notification(&mut self, job: JobId, status: u8, state: EndState) -> Result<(), Failed> {
         let described = self.known.described(&self.core, job).filter(|it| !it.inputs.notify.is_empty());
         let (Some(described), Some(view)) = (described, self.core.job(job)) else { return Ok(()) };

@@ -34,7 +34,7 @@ pub fn configuration(options: &Options) -> Result<Config, Failed> {
     config.map_err(|error| Failed::Begin(error.to_string()))
 }
 
-/// Checks the configuration; gives its file, if there is one.
+/// Checks the configuration and returns its path, if there is a file.
 pub fn check_config(options: &Options) -> Result<Option<PathBuf>, Failed> {
     let config = configuration(options)?;
     Settings::of(&config).map_err(Failed::Begin)?;
@@ -62,7 +62,7 @@ fn store(settings: &Settings) -> Result<(Store, Recovered), Failed> {
     opened.map_err(|error| Failed::Begin(error.to_string()))
 }
 
-/// Raises the limit on descriptors: each connection takes one.
+/// Raises the limit on open files, since each connection takes a descriptor.
 fn raise_descriptors(settings: &Settings) {
     let Ok((soft, hard)) = getrlimit(Resource::RLIMIT_NOFILE) else { return };
     if soft < hard {
@@ -93,7 +93,7 @@ pub fn run(options: Options) -> Result<(), Failed> {
     daemon.end()
 }
 
-/// A process that has read its configuration.
+/// A dcsched process that has read its configuration but not opened its state.
 pub(crate) struct Start {
     pub options: Options,
     pub config: Config,
@@ -103,7 +103,7 @@ pub(crate) struct Start {
     began: Instant,
 }
 
-/// A state whose new epoch is durable.
+/// The replayed state and its store, once the new epoch is durable.
 pub(crate) struct Opened {
     pub store: Store,
     pub replay: Replay,
@@ -129,7 +129,7 @@ impl Start {
         u64::try_from(self.began.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Begins as the only scheduler.
+    /// Opens the state and builds the daemon, without fail-over.
     pub fn open(self) -> Result<Daemon, Failed> {
         let settings = &self.settings;
         let (store, recovered) = store(settings)?;

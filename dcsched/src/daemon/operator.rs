@@ -9,7 +9,7 @@ use dc_spool::files::shown;
 use dcsched_core::cluster::{Event, NodeId};
 use tracing::info;
 
-/// The longest list of names in an answer, in bytes; a longer one is replaced by the number of nodes.
+/// A list of node names longer than this is replaced by their number in a reply.
 const NAMES_BYTES_MAX: usize = 4096;
 
 impl Daemon {
@@ -36,7 +36,7 @@ impl Daemon {
         Ok(())
     }
 
-    /// The answer to a resume, which names nodes without a connected dcd: nothing starts there.
+    /// Builds the reply to a resume. It singles out nodes without a connected dcd, since nothing starts there.
     fn resumed(&self, names: &[String], nodes: &[NodeId]) -> String {
         let is_connected = |node: &NodeId| self.core.node(*node).is_some_and(|view| view.is_connected());
         let (there, away): (Vec<_>, Vec<_>) =

@@ -7,7 +7,8 @@ use dc_model::{SubtaskId, VERSION_7};
 use dcsched_core::cluster::{Event, JobId};
 
 impl Daemon {
-    /// Call before a command's request stops a job, or only these of its tasks.
+    /// Records that a script is stopping itself, if it is. Call before a client's request stops a job or some of its
+    /// tasks.
     pub(super) fn note_own_stop(
         &mut self,
         link: LinkId,

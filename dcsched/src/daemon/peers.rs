@@ -1,5 +1,5 @@
-//! Tells nodes the addresses of the other nodes, so that data passes between them and not through the
-//! scheduler, and the keys to accept at their ports.
+//! Sends nodes the addresses of the other nodes and the keys to accept at their ports, so that data passes directly
+//! between nodes.
 
 use super::nodes::NodeFacts;
 use super::{Daemon, Failed, clock};
@@ -10,21 +10,21 @@ use dc_model::cluster::data::NodeAddress;
 use dcsched_core::cluster::NodeId;
 use tracing::{info, warn};
 
-/// Delay after a change, in ns, so that a thousand nodes that come at once are told of each other once.
+/// Delay after a change, so that a thousand nodes that register together cause one broadcast.
 const SOON_NS: u64 = 200_000_000;
 /// How often the peers file is checked for changes by other processes, in ns.
 const LOOK_NS: u64 = 1_000_000_000;
 /// Roles accepted at a node's port. The scheduler's key is in the node's own peers file.
 const AT_NODES: [Role; 3] = [Role::Node, Role::Client, Role::Submit];
 
-/// The keys that nodes were told, and when the peers file is checked next.
+/// The keys sent to nodes, and when the peers file is checked next.
 #[derive(Default)]
 pub(super) struct Keys {
     told: Option<Told>,
     look_ns: u64,
 }
 
-/// The keys told to nodes; the message is made once for all of them.
+/// The keys last sent to nodes. The message is built once for all nodes.
 struct Told {
     peers: Peers,
     digest: [u8; 32],
@@ -41,7 +41,7 @@ impl Told {
 }
 
 impl Daemon {
-    /// A node has come or gone.
+    /// Schedules an address broadcast after a node has connected or disconnected.
     pub(super) fn on_nodes_changed(&mut self) {
         self.peers_due.get_or_insert(clock::now().saturating_add(SOON_NS));
     }
@@ -52,7 +52,7 @@ impl Daemon {
         self.maybe_tell_peers();
     }
 
-    /// Tells all nodes of each other, when that is due.
+    /// Sends all nodes each other's addresses, if that is due.
     pub(super) fn maybe_tell_peers(&mut self) {
         if self.peers_due.is_none_or(|due| due > clock::now()) {
             return;
@@ -89,7 +89,7 @@ impl Daemon {
         self.listeners.tls.as_ref().map(|_| self.keys.look_ns)
     }
 
-    /// Reads the peers file again where it was changed.
+    /// Reloads the peers file if it has changed.
     pub(super) fn look_at_peers_file(&mut self) {
         if let Some(Err(why)) = self.listeners.tls.as_mut().map(super::listeners::TlsListener::look_at_file) {
             warn!("{why}");
@@ -109,8 +109,8 @@ impl Daemon {
         Ok(())
     }
 
-    /// Closes connections whose keys are not accepted any more or belong to another peer; tells nodes to do
-    /// so too.
+    /// Closes connections whose keys are no longer accepted or belong to another peer, and sends the change to the
+    /// nodes.
     pub(super) fn on_keys_changed(&mut self) {
         let Some(peers) = self.listeners.tls.as_mut().and_then(super::listeners::TlsListener::news) else {
             return;
@@ -141,8 +141,7 @@ impl Daemon {
         }
     }
 
-    /// Tells a registered node which keys count, unless `digest`, of the keys it was told last, is up to
-    /// date.
+    /// Sends a registered node the trusted keys, unless `digest` shows that it has them.
     pub(super) fn tell_keys(&mut self, node: NodeId, digest: [u8; 32]) {
         let Some(tls) = &self.listeners.tls else { return };
         let told = self.keys.told.take().unwrap_or_else(|| Told::new(&tls.peers.peers()));
@@ -152,8 +151,8 @@ impl Daemon {
         self.keys.told = Some(told);
     }
 
-    /// The key that identifies a node's port to others: the one it has proved, or for a node connected by the
-    /// Unix socket the one that the peers file has for its name; empty if that is not trusted any more.
+    /// The fingerprint that identifies a node's port to others: its authenticated key or, for a node on the Unix
+    /// socket, the key for its name in the peers file. Empty if that key is no longer trusted.
     pub(super) fn key_of_node(&self, name: &str, facts: &NodeFacts) -> String {
         let find = || {
             let peers = self.listeners.tls.as_ref()?.peers.peers();

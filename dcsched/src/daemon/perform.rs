@@ -8,14 +8,15 @@ use dc_model::{JobUuid, Record};
 use dcsched_core::cluster::{Action, JobId, NodeId, is_large};
 use tracing::{debug, error, info, warn};
 
-/// Orders for one starter are sent early above this many bytes.
+/// Frames queued for one starter are sent early above this many bytes.
 const ORDER_BYTES: usize = 1 << 20;
-/// The longest frame of an order that a starter takes, in bytes.
+/// The longest frame that a starter accepts.
 const FRAME_BYTES_MAX: usize = (15 << 20) - 64;
-/// The most bytes of a gang's rank in a message, without its arguments.
+/// Upper bound on the encoded size of a gang's rank, without its arguments.
 const MEMBER_BYTES: usize = 4096;
 
-/// An option with which an older starter would destroy a file, or signal the script in place of its steps.
+/// Returns the job's option, if any, with which an older starter would destroy a file or signal the script instead of
+/// its steps.
 fn needs_version_6(record: &dc_model::job::JobRecord) -> Option<&'static str> {
     let options = &record.options;
     let is_for_steps = options.failure.warning.is_some_and(|it| !it.leaders_only) && options.array.is_some();
@@ -28,7 +29,7 @@ impl Daemon {
     pub(super) fn perform(&mut self, action: Action) -> Result<(), Failed> {
         match action {
             Action::Append { seq, job_seq, record } => self.append(seq, job_seq, &record)?,
-            // Done at the end of the turn, for all its decisions together.
+            // The journal is synced at the end of the loop iteration, once for all decisions.
             Action::Sync => {}
             Action::DeferredEnd { usage, outcome, ran_ns } => {
                 (self.books.reported, self.books.reported_run) = (usage, Some((outcome, ran_ns)));
@@ -104,7 +105,7 @@ impl Daemon {
                 );
                 self.add_step_variables(job, node, &nodes, &mut gang);
                 if described.record.options.is_step {
-                    // A restarted scheduler takes a step whose launch is not in the journal for unstarted.
+                    // A restarted scheduler treats a step as unstarted if its launch is not in the journal.
                     self.known.launch_marks.insert(described.record.uuid, self.journal.mark());
                 }
                 let launches = gang.ranks.iter().flatten();
@@ -170,7 +171,7 @@ impl Daemon {
                 };
                 self.known.on_record(*job, record, cells);
                 self.note_running(*job, record);
-                // A detached job may never be followed, so its decisions are not kept: a late follower gets
+                // A detached job may never have a subscriber, so its decisions are not kept. A late subscriber gets
                 // the state.
                 let is_detached = || self.core.job(*job).is_some_and(|view| view.wants().detached);
                 if self.followers.knows(*job) || !is_detached() {
@@ -258,10 +259,10 @@ impl Daemon {
         Ok(())
     }
 
-    /// Notes start times of attempts, for lists.
+    /// Tracks the start times of attempts, for listings.
     fn note_running(&mut self, job: JobId, record: &Record) {
         match record {
-            // Started is decided only where what it restarts from was not known before.
+            // `Started` is recorded only if the attempt's restart point was not known before.
             Record::Launched { subtask, .. } | Record::Started { subtask, .. } => {
                 self.started.insert((job, *subtask), clock::now());
             }
@@ -329,11 +330,11 @@ impl Daemon {
             };
             self.order(node, uuid, &hold);
         }
-        // Followers must know the node before a decision names it.
+        // Subscribers must know the node before a decision names it.
         self.followers.nodes.insert(node);
     }
 
-    /// Answers in the place of nodes that are too old for a job, so that it goes to others or fails.
+    /// Refuses jobs on behalf of nodes that are too old for them, so that they move to other nodes or fail.
     pub(super) fn refuse_for_outdated(&mut self) -> Result<(), Failed> {
         while let Some((node, job, option)) = self.outdated.pop() {
             let why = format!("its dcd must be upgraded for {option}");
@@ -342,7 +343,7 @@ impl Daemon {
         Ok(())
     }
 
-    /// Queues a frame for a starter, to be sent with others of this turn.
+    /// Queues a frame for a starter, to be sent at the end of the loop iteration.
     pub(super) fn order(&mut self, node: NodeId, job: JobUuid, message: &ToStarter) {
         let version = self.facts.get(&node).map_or(0, |facts| facts.version);
         if !self.by_node.contains_key(&node) || !message.is_known_to(version) {
@@ -385,7 +386,7 @@ impl Daemon {
         let (uuid, subtasks) = (view.uuid(), u64::from(self.known.outline(job).subtasks));
         let reason = view.reason_of_end();
         if !reason.is_empty() && !self.opened.contains_key(&job) {
-            // No node had anything of it that could tell why.
+            // The job never reached a node that could report the reason.
             let frame = super::attach::failed(job, reason);
             self.pass_to_followers(job, &ToClient::Report { job: uuid, node: 0, frame });
         }

@@ -1,5 +1,5 @@
-//! Tells starters their place: the job's number, their node's index in the job, and the other nodes as they
-//! join. The order of nodes is the job's own state; only what each starter was told is kept here.
+//! Sends starters their position in the job: the job id, their node's index, and the other nodes as they join. The
+//! order of nodes belongs to the job's state; this file only tracks what each starter was sent.
 
 use super::Daemon;
 use dc_model::JobUuid;
@@ -18,7 +18,7 @@ pub struct Places {
 }
 
 impl Places {
-    /// The starter is new, or may have missed orders: it gets all nodes with its next launch.
+    /// Makes the next launch send all nodes, to a starter that is new or may have missed messages.
     pub fn tell_again(&mut self, job: JobId, node: NodeId) {
         self.told.remove(&(job, node));
     }
@@ -33,7 +33,7 @@ impl Places {
 }
 
 impl Daemon {
-    /// The place of a new starter.
+    /// Computes a new starter's position in its job.
     pub(super) fn place(&mut self, node: NodeId, id: JobId) -> Option<Place> {
         self.places.tell_again(id, node);
         let threads = self.facts.get(&node).map_or(0, |facts| facts.threads);

@@ -1,17 +1,17 @@
-//! Which descriptors are ready: epoll, level-triggered, each with a number of its own.
+//! A level-triggered epoll wrapper. Each descriptor is identified by a token.
 
 use nix::errno::Errno;
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
 use std::os::fd::AsFd;
 
-/// The most events taken at once.
+/// Maximum number of events per wait.
 const EVENTS_MAX: usize = 256;
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Interest {
-    /// It can be read from.
+    /// Wait until the descriptor is readable.
     pub read: bool,
-    /// It can be written to.
+    /// Wait until the descriptor is writable.
     pub write: bool,
 }
 
@@ -29,11 +29,11 @@ impl Interest {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Ready {
     pub token: u64,
-    /// It can be read from, or has ended.
+    /// The descriptor is readable or closed.
     pub read: bool,
-    /// It can be written to, or has failed.
+    /// The descriptor is writable or has failed.
     pub write: bool,
-    /// It was closed both ways, or has failed: reported whatever the interest.
+    /// The descriptor was closed both ways or has failed. Reported regardless of the interest.
     pub ended: bool,
 }
 
@@ -67,7 +67,7 @@ impl Poller {
     /// Waits for ready descriptors, at most `wait_ns` (`None`: for ever).
     ///
     /// # Errors
-    /// The system's error; an interrupting signal is none.
+    /// Fails if epoll does. Interruption by a signal is not an error.
     pub fn wait(&mut self, wait_ns: Option<u64>, ready: &mut Vec<Ready>) -> Result<(), Errno> {
         // Rounded up, so that the deadline has passed on return.
         let ms = wait_ns.map(|ns| u32::try_from(ns.div_ceil(1_000_000)).unwrap_or(u32::MAX).min(3_600_000));

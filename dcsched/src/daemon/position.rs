@@ -1,5 +1,5 @@
-//! Nodes remember how far the journal has got. A scheduler that lacks records which a node has heard of runs on an
-//! older copy of its state: it would give out job numbers twice and run finished jobs again.
+//! Detects a scheduler that runs on an older copy of its state, which would reuse job ids and rerun finished jobs.
+//! Nodes remember the journal's position and report it when they register.
 
 use super::Daemon;
 use dc_model::cluster::node::Register;
@@ -25,7 +25,7 @@ impl Daemon {
         }
     }
 
-    /// After an older copy is found, no node and no job is accepted.
+    /// Fails if the node has seen records that this journal lacks. From then on no node and no job is accepted.
     pub(super) fn check_position(&mut self, register: &Register) -> Result<(), String> {
         if !self.journal.is_old_copy
             && register.position.is_some_and(|it| it.is_missing_from(self.start_position()))

@@ -22,7 +22,7 @@ impl Daemon {
         const SIGCONT: u8 = 18;
         let request = match self.is_current(node) {
             true => ToStarter::Save { subtask, attempt, within_ms: within_ns / 1_000_000 },
-            // An older node does not answer, so its ranks get the whole grace.
+            // An older node does not answer, so its ranks get the whole grace period.
             false => ToStarter::Signal {
                 signal: SIGCONT,
                 only: Some(subtask),
@@ -33,7 +33,7 @@ impl Daemon {
         self.order(node, job, &request);
     }
 
-    /// Tells a victim's user; the orders that stop it follow.
+    /// Notifies the user of a preempted job. The messages that stop the job follow.
     pub(super) fn tell_preempted(&mut self, id: JobId, subtask: Option<SubtaskId>, by: JobId) {
         info!(job = id, subtask = subtask.map(|it| it.0), by, "preempted");
         let Some(view) = self.core.job(id) else { return };
@@ -65,8 +65,8 @@ impl Daemon {
         }
     }
 
-    /// Precedes the launch of a subtask, or of an MPI job's ranks on a node. `tells`: the line for a detached job's
-    /// output goes to this subtask.
+    /// Has the node fetch checkpoints before a preempted subtask or MPI job is launched there. `prints_notice`: this
+    /// subtask writes the notice to a detached job's output.
     pub(super) fn resume_preempted(
         &mut self,
         node: NodeId,

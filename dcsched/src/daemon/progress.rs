@@ -1,5 +1,5 @@
-//! Progress that ranks report: a hint from the nodes, kept outside the core for lists, and passed on to
-//! followers. The core gets the counts of checkpoints if a queue preempts, and learns from them that a kernel uses dc.
+//! Progress reported by ranks. It is only a hint: kept outside the core for listings, and forwarded to subscribers. The
+//! core gets the checkpoint counts if a queue preempts, and learns from them that a kernel uses dc.
 
 use super::{Daemon, Failed};
 use dc_model::cluster::{RankProgress, ToClient};
@@ -40,7 +40,7 @@ impl Progress {
 }
 
 impl Daemon {
-    /// A node passes on ranks' reports. Those about attempts that do not run there are ignored.
+    /// Handles rank reports forwarded by a node. Ignores those about attempts that do not run there.
     pub(super) fn on_progress(
         &mut self,
         node: NodeId,

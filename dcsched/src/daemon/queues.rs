@@ -1,5 +1,5 @@
-//! The daemon's part of dc-queues(7): it gives the core its rules, answers questions about queues, and limits
-//! each user's connections.
+//! The daemon's part of dc-queues(7): passes the policy to the core, answers queries about queues, and limits each
+//! user's connections.
 
 use super::authority::{Party, Verb};
 use super::links::LinkId;
@@ -15,7 +15,7 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Interval at which the calendar is made again, so that it follows a clock that was set.
+/// The calendar is rebuilt at this interval, so that it follows changes of the clock.
 const CALENDAR_NS: u64 = 600_000_000_000;
 
 #[derive(Default, Debug)]
@@ -42,7 +42,8 @@ impl Queues {
     }
 }
 
-/// A hash of all that a job's time per cell is taken to depend on; 0 for a job that continues an earlier run.
+/// Hashes everything that a job's time per cell is assumed to depend on. Returns 0 for a job that resumes an earlier
+/// run.
 pub fn kernel_of(uid: u32, wants: &Wants, record: &JobRecord) -> u64 {
     if !wants.state.is_empty() {
         return 0;
@@ -62,7 +63,7 @@ pub fn kernel_of(uid: u32, wants: &Wants, record: &JobRecord) -> u64 {
 }
 
 impl Daemon {
-    /// Gives the core the rules and the calendar, if that is due.
+    /// Passes the policy and the calendar to the core, if that is due.
     pub(super) fn renew_rules(&mut self) -> Result<(), Failed> {
         let now = clock::now();
         if now < self.queues.calendar_due {
@@ -74,7 +75,7 @@ impl Daemon {
         self.step(self.settings.rules.event(&local, now))
     }
 
-    /// One line for each reason for which the rules hold jobs that they once admitted.
+    /// One line for each reason for which the policy holds jobs that it once admitted.
     pub(super) fn unadmitted_jobs(&self) -> Vec<String> {
         let mut reasons = std::collections::BTreeMap::new();
         for (id, why) in self.core.jobs().filter_map(|id| Some((id, self.core.hold_by_rules(id)?))) {
@@ -124,7 +125,7 @@ impl Daemon {
         Err(format!("a user may have {max} connections ({key} in dc.toml): end other commands first"))
     }
 
-    /// Tells the command that has submitted a job if the job will not end in time, or get no mail or less grace.
+    /// Warns the submitting client if the job will not end in time, will get no mail, or gets a shorter grace period.
     pub(super) fn warn_submitter(&mut self, link: LinkId, job: JobId, of_grace: Option<String>) {
         let of_time = self.core.job(job).and_then(|view| self.core.time_warning(view.wants()));
         let all = of_time.into_iter().chain(self.mail_warning(job)).chain(of_grace);
@@ -221,7 +222,7 @@ impl Daemon {
         if record.as_ref().is_ok_and(|record| record.subtasks.len() > 1) {
             return Err("only a batch script can be checked with --test-only".to_owned());
         }
-        // One task stands for an array; the ticket has their number.
+        // One task stands for the array; the scheduling info has the number of tasks.
         submission::check_count(sent.wants.ticket.subtasks.into(), self.limits(sent.uid, &sent.wants))?;
         let checked = submission::check(self.limits(sent.uid, &sent.wants), sent, record, |_| false)?;
         self.core.try_out(checked.submission)

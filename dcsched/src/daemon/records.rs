@@ -1,5 +1,5 @@
-//! The scheduler's decisions as journal records: a type and a payload each, drawn in docs/journal-format.md.
-//! A submission too long for one record is cut into pieces, which count once the last one is there.
+//! Encodes the scheduler's decisions as journal records, each a type and a payload (docs/journal-format.md). A
+//! submission too long for one record is split into pieces, which count only once the last is written.
 
 use dc_model::cluster::{ClusterRecord, StopNote};
 use dc_model::codec::{DecodeError, Delimited, Format, Present, Reader, Text, Variants, Writer, ZeroIsNone};
@@ -9,7 +9,7 @@ use dcsched_store::{Described, PAYLOAD_BYTES_MAX, RecordRef, TYPE_EPOCH, undescr
 use serde_json::{Value, json};
 
 pub const SUBMITTED: u16 = 16;
-/// A piece of a [`SUBMITTED`], more follow.
+/// A piece of a [`SUBMITTED_KIND`] record other than the last.
 pub const PIECE: u16 = 17;
 pub const LAST_PIECE: u16 = 18;
 
@@ -65,7 +65,7 @@ layouts! { Journal;
     }
 }
 
-// Type and payload as in the job's own journal. It comes last.
+// A job's record has the same type and payload as in the job's own journal. It must be the last field.
 layout!(Journal: Record, 2,
     |record, w| {
         let (kind, payload) = dc_spool::journal::to_payload(record);
@@ -94,7 +94,7 @@ pub fn encode(record: &ClusterRecord) -> Vec<(u16, Vec<u8>)> {
         .collect()
 }
 
-/// A decision from its type and payload; not for pieces.
+/// Decodes a decision from its type and payload. Does not handle pieces.
 pub fn decode(kind: u16, payload: &[u8]) -> Result<ClusterRecord, DecodeError> {
     Journal::from_payload(kind, payload)
 }
@@ -108,10 +108,11 @@ pub struct Assembler {
 }
 
 impl Assembler {
-    /// Takes the next record; gives a decision when it is complete. The store's own records and notes are skipped.
+    /// Consumes the next record, and returns a decision once it is complete. Skips the store's own records and
+    /// auxiliary records.
     ///
     /// # Errors
-    /// When it is no decision, or a piece out of order.
+    /// Fails on an undecodable record, or a piece out of order.
     pub fn push(&mut self, record: RecordRef<'_>) -> Result<Option<ClusterRecord>, DecodeError> {
         if !matches!(record.kind, PIECE | LAST_PIECE) {
             self.clear();
@@ -153,7 +154,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// A record in words, for `dcsched dump`.
+/// Describes a record for `dcsched dump`.
 #[must_use]
 pub fn describe(kind: u16, payload: &[u8]) -> Described {
     let named = |name: &str, fields: Vec<(&str, Value)>| Described {

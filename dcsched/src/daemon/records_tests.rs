@@ -1,4 +1,4 @@
-//! Encoded records keep their bytes, and arbitrary bytes never cause a panic.
+//! Tests that the encoding of decisions is stable, and that arbitrary bytes never cause a panic.
 
 use super::*;
 use dc_model::cluster::{After, AllocationWants, Change, Consumed, Hold, NodeWants, Waits, Wants, When};
@@ -128,7 +128,7 @@ fn spaced(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().join(" ")
 }
 
-/// What docs/journal-format.md shows: `TYPE: bytes`.
+/// Reads the `TYPE: bytes` lines from docs/journal-format.md.
 fn drawn() -> Vec<String> {
     let page = include_str!("../../../docs/journal-format.md");
     let from = page.split("<!-- scheduler's records, held to the code by a test -->").nth(1).unwrap();

@@ -6,8 +6,8 @@ use dc_config::{Diff, Entry};
 use tracing::{info, warn};
 
 impl Daemon {
-    /// Reads both, and says what has changed, in lines for people. A file that cannot be read changes
-    /// nothing.
+    /// Reloads the configuration and the peers file, and returns a report of the changes. A file that cannot be read
+    /// changes nothing.
     ///
     /// # Errors
     /// The whole report, if something cannot be read.
@@ -33,7 +33,7 @@ impl Daemon {
         lines.iter().for_each(|line| info!("reload: {line}"));
     }
 
-    /// False if the file is invalid; nothing changes then.
+    /// Reloads dc.toml. Returns false, and changes nothing, if the file is invalid.
     fn reload_configuration(&mut self, lines: &mut Vec<String>) -> bool {
         let read = open::configuration(&self.options).map_err(|error| error.to_string());
         let read = read.and_then(|config| settings::Settings::of(&config).map(|new| (config, new)));
@@ -90,7 +90,7 @@ impl Daemon {
         true
     }
 
-    /// Makes nodes register again. Running work goes on.
+    /// Disconnects all nodes so that they register again. Running work continues.
     pub(super) fn register_nodes_anew(&mut self, why: &str) {
         for link in self.by_node.values().copied().collect::<Vec<_>>() {
             self.doom(link, why);

@@ -1,4 +1,4 @@
-//! The lines that the scheduler adds to a script's output. Each is sent ahead of the order that it explains.
+//! Notices that the scheduler adds to a script's output. Each is sent ahead of the launch or stop that it explains.
 
 use super::Daemon;
 use dc_model::wire::ToStarter;

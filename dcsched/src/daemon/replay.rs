@@ -32,7 +32,7 @@ impl Replay {
         Ok(replay)
     }
 
-    /// Applies the next record; gives the decision that it completes. An error names the record.
+    /// Applies the next record, and returns the decision that it completes. An error names the record.
     pub fn push(&mut self, record: RecordRef<'_>) -> Result<Option<ClusterRecord>, String> {
         let decision = self
             .noted
@@ -47,7 +47,7 @@ impl Replay {
         Ok(Some(decision))
     }
 
-    /// Whether pieces of a decision are missing; a snapshot would lose the others.
+    /// Whether only some pieces of a decision have been read. A snapshot would lose them.
     #[must_use]
     pub fn is_amid_decision(&self) -> bool {
         self.assembler.has_pieces()

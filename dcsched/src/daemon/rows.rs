@@ -1,4 +1,4 @@
-//! Rows of lists, from the core's views and the daemon's own data.
+//! Builds the rows of node, job and subtask listings from the core's views and the daemon's own data.
 
 use super::{Daemon, clock};
 use dc_model::SubtaskId;
@@ -6,7 +6,6 @@ use dc_model::cluster::{JobRow, NodeRow, SubtaskRow};
 use dcsched_core::cluster::{JobId, JobView, NodeId, NodeView};
 use dcsched_core::job::{JobPhase, Phase};
 
-/// The longest text of a row, in bytes.
 const TEXT_BYTES_MAX: usize = 1000;
 
 fn ms(ns: u64) -> u64 {
@@ -21,7 +20,6 @@ pub(super) fn cut(text: &str) -> String {
     text.get(..end).unwrap_or_default().to_owned()
 }
 
-/// The word for a job's state.
 pub(super) fn state(view: &JobView<'_>) -> &'static str {
     match view.phase() {
         JobPhase::New => "waiting",
@@ -127,7 +125,7 @@ impl Daemon {
         })
     }
 
-    /// One subtask of a job that has not begun.
+    /// The row of one subtask of a job that has not started.
     pub(super) fn waiting_row(&mut self, id: JobId, subtask: SubtaskId) -> Option<SubtaskRow> {
         let described = self.known.described(&self.core, id)?;
         let cells = described.record.subtasks.get(subtask)?.cells;
@@ -144,7 +142,7 @@ impl Daemon {
         })
     }
 
-    /// Subtasks of a job that has ended: its state is read once for all of them.
+    /// The rows of an ended job's subtasks. The job's state is decoded once for all of them.
     pub(super) fn past_rows(&self, id: JobId, subtasks: impl Iterator<Item = SubtaskId>) -> Vec<SubtaskRow> {
         let view = self.core.job(id);
         let past = view.and_then(|view| Some((view.past()?.durable().ok()?, view.record())));
@@ -174,7 +172,7 @@ impl Daemon {
         subtasks.filter_map(row).collect()
     }
 
-    /// One subtask of a job that has begun and not ended.
+    /// The row of one subtask of a job that has started and not ended.
     pub(super) fn subtask_row(&self, id: JobId, subtask: SubtaskId) -> Option<SubtaskRow> {
         let view = self.core.job(id)?;
         let job = view.job()?;

@@ -10,14 +10,14 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The highest limit on a submission: what a message holds.
+/// Upper bound for the configurable submission size: the capacity of one message.
 pub const SUBMIT_BYTES_MAX: usize = dc_model::cluster::SUBMIT_BYTES_MAX;
 
 const HEARTBEAT_MAX_MS: u64 = 2000;
 
 #[derive(Clone, PartialEq, Debug)]
 pub struct Settings {
-    /// The cluster's name, for people.
+    /// The cluster's display name.
     pub name: String,
     /// Addresses to listen at with TLS; may be empty.
     pub listen: Vec<SocketAddr>,
@@ -40,9 +40,8 @@ pub struct Settings {
     /// Times and limits of the core.
     pub core: cluster::Config,
     pub rules: Rules,
-    /// The longest submission, in bytes.
     pub submit_bytes_max: usize,
-    /// The most subtasks of all jobs that have not ended.
+    /// Limit on the subtasks of all jobs that have not ended.
     pub subtasks_max: u64,
     pub caps: Caps,
     /// The longest interval of nodes' heartbeats, in ms.
@@ -132,13 +131,12 @@ impl Settings {
         if self.one_user { LocalPolicy::Own } else { LocalPolicy::Everyone }
     }
 
-    /// How long a lease is, in ms.
     #[must_use]
     pub fn lease_ms(&self) -> u64 {
         self.core.lease_ns / 1_000_000
     }
 
-    /// Interval of nodes' heartbeats, in ms: the greatest age of their data in lists and progress bars.
+    /// Interval of the nodes' heartbeats, which is also the maximum age of their data in listings and progress bars.
     #[must_use]
     pub fn heartbeat_ms(&self) -> u64 {
         (self.lease_ms() / 6).clamp(1, self.heartbeat_max_ms)

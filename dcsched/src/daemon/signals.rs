@@ -1,15 +1,14 @@
-//! Signals of the daemon, as a descriptor: SIGTERM and SIGINT end it, SIGHUP has it read its configuration again.
+//! The daemon's signals, read from a descriptor. SIGTERM and SIGINT shut it down; SIGHUP reloads the configuration.
 
 use nix::errno::Errno;
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use std::os::fd::{AsFd, BorrowedFd};
 
-/// What a signal asks for.
+/// The action that a signal requests of the daemon.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Wish {
     End,
-    /// To read the configuration again.
     Reload,
 }
 
@@ -17,7 +16,7 @@ pub enum Wish {
 pub struct Signals(SignalFd);
 
 impl Signals {
-    /// Blocks the signals and reads them here. To be called before any thread starts, so that no thread gets
+    /// Blocks the signals and opens a descriptor for them. Call before any thread starts, so that no thread receives
     /// one.
     pub fn take() -> Result<Self, Errno> {
         let set: SigSet = [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP].into_iter().collect();
@@ -30,7 +29,7 @@ impl Signals {
         let _ = self.0.set_mask(&[Signal::SIGTERM, Signal::SIGINT].into_iter().collect());
     }
 
-    /// The next signal's request.
+    /// Returns the action for the next pending signal.
     pub fn next_wish(&mut self) -> Option<Wish> {
         let info = self.0.read_signal().ok().flatten()?;
         let number = i32::try_from(info.ssi_signo).ok()?;

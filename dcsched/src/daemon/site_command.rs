@@ -1,4 +1,4 @@
-//! Runs a site's commands, and sends mails, in order and beside the loop. Failures are logged and not repeated.
+//! Runs the site's commands and sends mails, in order, in background threads. Failures are logged and not retried.
 
 use dc_model::notify::LIMIT_S;
 use nix::errno::Errno;
@@ -21,11 +21,9 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 use tracing::warn;
 
-/// The most tasks that wait for their turn.
 const WAITING_MAX: usize = 10_000;
-/// How long a task holds up the next. With the time limit this bounds the number that run at once.
+/// How long a task delays the next one. Together with the time limit, this bounds the number that run at once.
 const OVERTAKEN_AFTER: Duration = Duration::from_secs(2);
-/// The interval of looks at a running command.
 pub const POLL: Duration = Duration::from_millis(10);
 
 #[derive(Default, Debug)]
@@ -38,7 +36,7 @@ pub struct Call {
 }
 
 impl Call {
-    /// Not by `Command`, whose child would inherit the signals that the daemon blocks.
+    /// Avoids `Command`, whose child would inherit the signals that the daemon blocks.
     fn spawn(&self) -> io::Result<Pid> {
         // A file, so that a command that does not read its input blocks nothing.
         let input = File::from(memfd_create(c"input", MFdFlags::MFD_CLOEXEC)?);
@@ -98,7 +96,7 @@ impl Call {
     }
 }
 
-/// The start of the log line for a failure, and the work, which may block.
+/// The prefix of the log line for a failure, and the work, which may block.
 type Task = (String, Box<dyn FnOnce() -> Result<(), String> + Send>);
 
 #[derive(Default, Debug)]
@@ -117,7 +115,7 @@ impl Counts {
     }
 }
 
-/// A queue of tasks. Its thread starts with the first one.
+/// A queue of blocking tasks. Its thread starts with the first task.
 #[derive(Default, Debug)]
 pub struct Runner {
     sender: Option<SyncSender<Task>>,

@@ -54,7 +54,7 @@ impl Daemon {
         Ok(())
     }
 
-    /// A horizon may stop the job, so it needs the same right.
+    /// Sets the time that a job has left. That may stop the job, so it needs the permission to stop it.
     pub(super) fn on_horizon(&mut self, party: Party, job: JobUuid, left_ns: u64) -> Result<(), Failed> {
         match self.core.job_by_uuid(job).filter(|id| self.may_cancel(party, *id, &[]) == Cancelled::Stopping)
         {
@@ -154,7 +154,7 @@ impl Daemon {
         }
     }
 
-    /// Sends a signal to all starters of a job; gives the number of nodes.
+    /// Sends a message to all starters of a job. Returns the number of nodes.
     pub(super) fn signal_job(&mut self, id: JobId, message: &ToStarter) -> usize {
         let Some(uuid) = self.core.job(id).map(|view| view.uuid()) else { return 0 };
         let nodes = self.opened.get(&id).cloned().unwrap_or_default();

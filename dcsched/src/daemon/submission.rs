@@ -1,5 +1,5 @@
-//! Turns a submission into what the core takes: decoded once, every length checked before anything is kept.
-//! What passes here can be opened and launched later without a message that is too long for the wire.
+//! Validates a submission and converts it for the core. It is decoded once, and every length is checked before anything
+//! is stored, so that an accepted job never needs a message too long for the wire.
 
 use super::known::Described;
 use dc_model::cluster::Wants;
@@ -17,39 +17,37 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::Arc;
 
-/// The longest name of a job, in bytes.
 const NAME_BYTES_MAX: usize = 1024;
-/// The longest path, in bytes: Linux's.
+/// Linux's limit on the length of a path.
 const PATH_BYTES_MAX: usize = 4096;
-/// The longest arguments of one subtask, in bytes.
+/// Limit on the total size of one subtask's arguments.
 const ARGS_BYTES_MAX: usize = 4 << 20;
-/// The longest inputs of a run, in bytes.
+/// Limit on the encoded `RunInputs`.
 const INPUTS_BYTES_MAX: usize = 64 << 10;
-/// Bytes of an Open beside record and Hello.
+/// Overhead of an `Open` message besides the record and the `Hello`.
 const OPEN_SPARE_BYTES: usize = 4096;
-/// The longest Open, in bytes.
+/// Limit on the size of an `Open` message.
 const OPEN_BYTES_MAX: usize = 15 << 20;
 /// Limit on node names in a request; there are never so many nodes.
 const NODE_NAMES_MAX: usize = 65_536;
 
-/// The longest record that the loop decodes itself, in bytes.
+/// Job records up to this size are decoded in the event loop; larger ones in the background.
 const AT_ONCE_BYTES_MAX: usize = 64 << 10;
 
-/// A submission as its command has sent it.
+/// A submission as received from the client.
 #[derive(Debug)]
 pub struct Sent {
     pub uid: u32,
     pub key: [u8; 16],
-    /// What it asks of the cluster.
     pub wants: Box<Wants>,
     pub record: Vec<u8>,
 }
 
-/// A submission that can be taken.
+/// A submission that has passed validation.
 #[derive(Debug)]
 pub struct Checked {
     pub submission: Submission,
-    /// Its record and inputs, for its launches.
+    /// The job's record and inputs, for its launches.
     pub described: Described,
 }
 
@@ -72,7 +70,7 @@ pub fn uuid_of(bytes: &[u8]) -> Option<JobUuid> {
 pub struct Limits {
     /// The longest record, in bytes.
     pub bytes_max: usize,
-    /// The most subtasks: what the cluster's limit leaves.
+    /// Subtasks still available under the cluster's limit.
     pub subtasks_left: u64,
     /// The most subtasks of one user. The core applies this limit too, but only after the job was built.
     pub user_subtasks_max: Option<u64>,
@@ -80,12 +78,12 @@ pub struct Limits {
     pub task_time_s: Option<u32>,
 }
 
-/// A cluster's job is told its cores later, part by part.
+/// A job on a cluster learns its cores later, one node share at a time.
 fn no_topology() -> Topology {
     Topology { host: String::new(), cores: Vec::new(), numa: Vec::new() }
 }
 
-/// The core's spec of a job record; `None` if it should go on from a state that is not its own.
+/// Builds the core's job spec. Returns `None` if the state to resume from does not belong to the job.
 #[must_use]
 pub fn spec_of(wants: &Wants, record: &JobRecord) -> Option<JobSpec> {
     JobSpec::of(record, no_topology()).going_on(&wants.state).ok()
@@ -133,7 +131,7 @@ pub fn check(
         ));
     }
     let mut record = record.map_err(|error| format!("the job record cannot be read: {error}"))?;
-    // A resubmission of a known job gets its old answer, whatever the limit leaves.
+    // A resubmission of a known job gets its old answer, regardless of the limit.
     check_count(u64::from(record.subtasks.len()), limits)
         .or_else(|why| if is_known(record.uuid) { Ok(()) } else { Err(why) })?;
     if limits.task_time_s.is_some()
@@ -154,7 +152,8 @@ pub fn check(
     if record.options.mpi.is_some() && inputs.launcher.is_none() {
         return Err("an MPI job came without a launcher: submit it with the dcrun of this version".to_owned());
     }
-    // An Open has no field of the record or the inputs more than a few times, so that of a short record fits.
+    // An `Open` repeats no field of the record or the inputs more than a few times, so it always fits for a small
+    // record.
     if bytes.len() > AT_ONCE_BYTES_MAX {
         check_open(&record, &inputs)?;
     }
@@ -206,7 +205,7 @@ pub enum ScriptMemory {
     None,
     /// The job is a script or an array.
     Own,
-    /// The job is a step of a script with so many bytes on each node.
+    /// The job is a step of a script that has this many bytes on each node.
     OfParent(u64),
 }
 

@@ -1,4 +1,4 @@
-//! Submission of jobs: small ones are checked in the loop, large ones beside it; all wait while the disk is
+//! Job submission. Small jobs are validated in the event loop, large ones in the background. All wait while the disk is
 //! behind.
 
 use super::aside::Done;
@@ -12,7 +12,7 @@ use dc_model::job::JobRecord;
 use dcsched_core::cluster::{Event, JobId};
 use tracing::debug;
 
-/// Stands for the scheduler where it submits a job for a user.
+/// The connection id used when the scheduler itself submits a job for a user.
 pub(super) const OWN_LINK: LinkId = 0;
 
 impl Daemon {
@@ -72,8 +72,8 @@ impl Daemon {
         }
     }
 
-    /// Submits a stored job under a new uuid, with the checks and limits of its user's own submissions. Gives
-    /// the job, or the reason of the refusal.
+    /// Submits a stored job under a new UUID, with the checks and limits of its user's own submissions. Returns the job
+    /// id, or the reason for refusal.
     pub(super) fn submit_for(
         &mut self,
         uid: u32,
@@ -107,10 +107,10 @@ impl Daemon {
         }
     }
 
-    /// Takes large submissions that were checked beside the loop.
+    /// Submits the large jobs whose background validation has finished.
     pub(super) fn on_checked(&mut self) -> Result<(), Failed> {
         for Done { link, request, checked } in self.aside.take_done() {
-            // A command that is gone got no answer: it submits again.
+            // A client that has disconnected got no reply, and will submit again.
             let Some(it) = self.links.get_mut(link) else { continue };
             it.parked = None;
             self.again.insert(link);

@@ -1,4 +1,4 @@
-//! The entries of an array's tasks: one for each task that ran, and lists of indices for the others.
+//! Accounting entries of array tasks: one for each task that ran, and lists of indices for the others.
 
 use super::usage::node_list;
 use super::{Daemon, Failed, clock};
@@ -12,7 +12,7 @@ use dcsched_core::job::{JobPhase, Phase};
 
 /// Ranges in one entry: each takes up to 33 bytes of its text.
 const RANGES_MAX: usize = 30;
-/// Lists of one state, so that all fit into one record.
+/// Limit on the list entries per state, so that all fit into one journal record.
 const LISTS_MAX: usize = 200;
 
 /// An entry without usage, with the names of the array.
@@ -53,7 +53,7 @@ fn lists(array: &Entry, indices: Vec<u32>) -> Vec<Entry> {
 }
 
 impl Daemon {
-    /// Notes the entry of a task whose last attempt this decision ends.
+    /// Journals the accounting entry of an array task if this decision ends its last attempt.
     pub(super) fn close_task(&mut self, job: JobId, record: &Record) -> Result<(), Failed> {
         let is_ending = || self.core.job(job).is_some_and(|view| view.phase() != JobPhase::Running);
         let (subtask, outcome) = match *record {
@@ -76,7 +76,7 @@ impl Daemon {
         {
             EndState::Preempted.word().clone_into(&mut task.state);
         }
-        // An empty note replaces one whose decision was cut off the journal.
+        // An empty record replaces one whose decision was cut off the journal.
         self.note(Note::Closing(task.into_iter().collect()).encode())
     }
 
@@ -126,7 +126,7 @@ impl Daemon {
         })
     }
 
-    /// The tasks of a job that have no closed entry: they run, wait, or were cancelled while they waited.
+    /// Entries for the tasks that have no final entry: those that run, wait, or were cancelled while waiting.
     pub(super) fn open_tasks(&self, array: &Entry) -> Vec<Entry> {
         let Some(indices) = self.known.arrays.get(&array.id) else { return Vec::new() };
         let states = self.core.job(array.id).and_then(|view| view.job()).map(|job| &job.durable().entries);
@@ -146,7 +146,7 @@ impl Daemon {
         entries.extend(
             lists(array, waiting).into_iter().map(|list| Entry { state: "waiting".to_owned(), ..list }),
         );
-        // They end with their array: a time that changed between two pages would list them twice.
+        // Cancelled tasks end with their array: a time that changed between two pages would list them twice.
         let cancel = |list| ended(list, Outcome::CANCELLED, array.ended_ms);
         entries.extend(lists(array, cancelled).into_iter().map(cancel));
         entries

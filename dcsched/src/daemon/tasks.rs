@@ -1,4 +1,4 @@
-//! The tasks of arrays. Commands name them by their indices, the core by their subtasks' numbers.
+//! Array tasks. Clients name them by array index, the core by subtask id.
 
 use super::authority::{Party, Verb};
 use super::links::LinkId;
@@ -12,12 +12,12 @@ use dcsched_core::job::Phase;
 use tracing::info;
 
 impl Daemon {
-    /// The number under which commands know a subtask.
+    /// The number by which users know a subtask: its array index, or else its id.
     pub(super) fn shown_subtask(&self, job: JobId, subtask: SubtaskId) -> SubtaskId {
         self.known.arrays.get(&job).and_then(|array| array.index(subtask)).map_or(subtask, SubtaskId)
     }
 
-    /// The inverse of [`Daemon::shown_subtask`].
+    /// The inverse of [`Daemon::user_subtask_number`].
     pub(super) fn meant_subtask(&self, job: JobId, shown: SubtaskId) -> Option<SubtaskId> {
         self.known.arrays.get(&job).map_or(Some(shown), |array| array.subtask(shown.0))
     }

@@ -1,5 +1,5 @@
-//! Sends followers their news at the end of a turn: decisions in batches, the whole state to one that was too
-//! far behind, changed rows of nodes, and keep-alives.
+//! Updates subscribers at the end of each loop iteration: decisions in batches, the whole state for one that fell too
+//! far behind, changed node rows, and keep-alives.
 
 use super::follower::Batch;
 use super::links::LinkId;
@@ -9,11 +9,11 @@ use dc_model::cluster::{NodeRow, ToClient};
 use dcsched_core::cluster::JobId;
 use tracing::debug;
 
-/// Silence after which a follower is sent a keep-alive.
+/// A subscriber is sent a keep-alive after this much silence.
 pub const LIFE_NS: u64 = 15_000_000_000;
 
 impl Daemon {
-    /// Sends followers their news, as far as they take it.
+    /// Sends subscribers their pending updates, as far as their connections take them.
     pub(super) fn tell_followers(&mut self) {
         self.tell_nodes();
         let congested = std::mem::take(&mut self.congested);
@@ -68,7 +68,7 @@ impl Daemon {
         self.send_client(link, &ToClient::Records { job, first_seq, records, durable_seq });
     }
 
-    /// Sends rows of new and changed nodes to all followers.
+    /// Sends the rows of new and changed nodes to all subscribers.
     fn tell_nodes(&mut self) {
         let nodes = std::mem::take(&mut self.followers.nodes);
         let links: Vec<_> = self.followers.links().collect();
@@ -83,7 +83,7 @@ impl Daemon {
         links.into_iter().for_each(|link| self.send_client(link, &message));
     }
 
-    /// Sends keep-alives to followers that have heard nothing for long.
+    /// Sends keep-alives to subscribers that have been sent nothing for a while.
     pub(super) fn tell_life(&mut self) {
         let now = clock::now();
         if now < self.life_due {
@@ -103,14 +103,15 @@ impl Daemon {
         }
     }
 
-    /// Asks a follower to merge, where a job wants that.
+    /// Picks a subscriber to merge the job, if it needs a merge.
     pub(super) fn ask_to_merge(&mut self, job: JobId) {
         if let Some((link, uuid)) = self.followers.take_merger(job) {
             self.mergers.insert((link, job, uuid));
         }
     }
 
-    /// Sent after all earlier decisions, so that the follower's replica knows that all is computed.
+    /// Sends each merge request after all earlier decisions, so that the subscriber's replica knows that everything is
+    /// computed.
     pub(super) fn tell_mergers(&mut self) {
         for (link, job, uuid) in std::mem::take(&mut self.mergers) {
             let is_behind = self.followers.is_behind(link, job, self.journal.durable_mark());

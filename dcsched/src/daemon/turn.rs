@@ -1,5 +1,5 @@
-//! The event loop. A turn reads what is ready, lets the core decide, writes the decisions to the journal, and
-//! sends the messages whose decisions are on disk.
+//! The event loop. Each iteration reads what is ready, lets the core decide, writes the decisions to the journal, and
+//! sends the messages whose decisions are durable.
 
 use super::links::{LINKS_FROM, LinkId, Parked};
 use super::listeners::{LOCAL, PORTS};
@@ -13,23 +13,23 @@ use tracing::{debug, info};
 
 const JOURNAL: u64 = 0;
 const SIGNALS: u64 = 1;
-/// Above the tokens of the listeners.
+/// Poll tokens of helper threads lie above those of the listeners.
 const ASIDE: u64 = LINKS_FROM - 1;
 const BOOKS: u64 = LINKS_FROM - 2;
 const METRICS: u64 = LINKS_FROM - 3;
-/// Only ends the wait: a private scheduler takes its events after the turn.
+/// This token only ends the wait: a private scheduler reads its events after the iteration.
 pub(super) const PRIVATE: u64 = LINKS_FROM - 4;
 
-/// The most messages taken from one connection in a turn.
+/// Limit on the messages processed per connection and loop iteration.
 const MESSAGES_MAX: usize = 512;
-/// Fewer if they are submissions, so that a flood of them delays other users' requests little.
+/// Limit on the submissions among them, so that a flood delays other users' requests little.
 const SUBMISSIONS_MAX: usize = 8;
-/// The same while no other user is connected.
+/// Replaces [`SUBMISSIONS_PER_ITERATION_MAX`] while no other user is connected.
 const SUBMISSIONS_ALONE_MAX: usize = 32;
 /// Message kinds below this come from nodes, the others from commands.
 const CLIENT_KINDS_FROM: u8 = 0x40;
 
-/// An event of a connection.
+/// A decoded event from a connection.
 enum Came {
     Up(Identity),
     Node(FromNode),
@@ -51,14 +51,14 @@ impl Daemon {
         Ok(())
     }
 
-    /// Waits for at most `wait_ns_max`, and takes a turn. `turned` is the time of the last one.
+    /// Waits at most `wait_ns_max` for events and runs one iteration. `last_iteration` is updated to its time.
     pub(super) fn wait_and_turn(
         &mut self,
         ready: &mut Vec<Ready>,
         turned: &mut u64,
         wait_ns_max: u64,
     ) -> Result<Flow, Failed> {
-        // Pieces are written at the end of the next turn.
+        // Fence pieces are written at the end of the next iteration.
         let has_pieces = self.send_pieces();
         let wait = if self.again.is_empty() && !has_pieces { self.wait_ns() } else { Some(0) };
         self.poller
@@ -70,7 +70,7 @@ impl Daemon {
         self.turn(ready)
     }
 
-    /// A long time between two turns means that this process, or its host, was suspended.
+    /// Detects a long gap between two iterations, which means that this process or its host was suspended.
     fn check_for_stall(&mut self, gap_ns: u64) -> Result<(), Failed> {
         let core = self.settings.core;
         if gap_ns <= core.lease_ns / 2 || !core.terms.keeps_ranks() {
@@ -165,7 +165,7 @@ impl Daemon {
         Ok(if self.leading.as_ref().is_some_and(super::Leading::hands_over) { Flow::End } else { flow })
     }
 
-    /// Ends a turn: syncs all its decisions together, then sends what is due.
+    /// Ends a loop iteration: syncs all its decisions together, then sends what is due.
     pub(super) fn close_turn(&mut self) -> Result<(), Failed> {
         self.journal.sync();
         self.hold_lease()?;
@@ -219,7 +219,7 @@ impl Daemon {
         self.send_answers();
         self.send_joins();
         if self.journal.holds() < held {
-            // Touched, so that `settle` updates the poll interest.
+            // Touch each connection, so that `flush_touched` updates its poll interest.
             for link in self.links.ids() {
                 self.links.get_mut(link);
                 self.again.insert(link);
@@ -281,7 +281,7 @@ impl Daemon {
         if ready.read { self.take_messages(link) } else { Ok(()) }
     }
 
-    /// Takes a connection's messages, up to a bound.
+    /// Processes a bounded number of a connection's messages.
     fn take_messages(&mut self, link: LinkId) -> Result<(), Failed> {
         let mut submissions = 0;
         let submissions_max =
@@ -315,7 +315,7 @@ impl Daemon {
         Ok(())
     }
 
-    /// Decodes a connection's next message; the link's rules have already checked kind, sender and length.
+    /// Decodes a connection's next message. The session rules have already checked its kind, sender and length.
     fn next_message(&mut self, link: LinkId) -> Result<Option<Came>, String> {
         let Some(it) = self.links.get_mut(link) else { return Ok(None) };
         if it.parked.is_some() {
@@ -354,7 +354,7 @@ impl Daemon {
         }
     }
 
-    /// Registers the journal, signals, the checking thread and the listeners with the poller.
+    /// Registers the journal, the signals, the helper threads and the listeners with the poller.
     pub(super) fn begin_waiting(&mut self) -> Result<(), Failed> {
         let system = |errno: nix::errno::Errno| Failed::System(format!("epoll: {}", errno.desc()));
         self.poller.add(self.journal.ready_fd(), JOURNAL, Interest::READ).map_err(system)?;
@@ -367,7 +367,7 @@ impl Daemon {
         self.listeners.wait_for(&self.poller).map_err(system)
     }
 
-    /// Logs the addresses it listens at.
+    /// Logs the addresses that the daemon listens at.
     pub(super) fn log_listeners(&self) {
         info!("listens at {}", self.listeners.local.path().display());
         if let Some(tls) = &self.listeners.tls {

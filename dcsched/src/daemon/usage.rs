@@ -1,4 +1,4 @@
-//! Writes the ledger's notes ahead of the decisions that they belong to, and describes jobs for the books.
+//! Journals accounting records ahead of the decisions that they belong to, and builds the accounting entries of jobs.
 
 use super::{Daemon, Failed, clock, rows};
 use dc_model::cluster::ClusterRecord;
@@ -27,7 +27,7 @@ pub(super) fn node_list(names: impl IntoIterator<Item = String>) -> String {
 }
 
 impl Daemon {
-    /// Call before the decision is appended.
+    /// Journals the accounting records for a decision. Call before the decision is appended.
     pub(super) fn account_for(&mut self, decision: &ClusterRecord) -> Result<(), Failed> {
         match *decision {
             ClusterRecord::Submitted { .. }
@@ -42,7 +42,7 @@ impl Daemon {
             ClusterRecord::AllocationBegan { allocation, .. } if self.core.job(allocation).is_some() => {
                 self.note_holds(allocation, self.core.held(allocation).map(|(_, cores)| cores).sum())?;
             }
-            // A script that runs on loses a node, or gets another in its place.
+            // A running script loses a node, or gets a replacement.
             ClusterRecord::AllocationDrops { allocation, .. }
             | ClusterRecord::AllocationHolds { allocation, .. }
                 if self.noted.ledger.is_running(allocation) && self.core.expected().is_empty() =>
@@ -102,7 +102,7 @@ impl Daemon {
         }
     }
 
-    /// CPU time and memory count for one attempt only.
+    /// Takes the reported usage. CPU time and memory are reset, since they count for one attempt only.
     fn take_reported(&mut self) -> Usage {
         let reported = self.books.reported;
         self.books.reported = Usage { cpu_us: 0, peak_bytes: 0, kept_ns: 0, ..reported };
@@ -122,7 +122,7 @@ impl Daemon {
         self.note(Note::Holds { job, cores }.encode())
     }
 
-    /// Whether a subtask is not the first of its MPI rank, which stands for the rank's process.
+    /// Whether a subtask shares its MPI rank with an earlier one, which is charged for the rank's process.
     fn shares_rank(&self, job: JobId, subtask: SubtaskId) -> bool {
         self.core.job(job).and_then(|view| view.job()).is_some_and(|job| job.spec().is_gang())
             && self.noted.ledger.attempt(job, subtask).is_some_and(|it| it.shares_rank)
@@ -145,7 +145,7 @@ impl Daemon {
         self.note(Note::Used { job, subtask, used }.encode())
     }
 
-    /// The entry of a job that has not ended.
+    /// Builds the accounting entry of a job that has not ended.
     pub(super) fn entry(&mut self, job: JobId) -> Option<Entry> {
         let described = self.known.described(&self.core, job)?;
         let (view, record) = (self.core.job(job)?, &described.record);
@@ -195,7 +195,7 @@ impl Daemon {
         })
     }
 
-    /// The most GPUs that a job has had at once, and their time. Outside allocations they come and go with cores.
+    /// Returns a job's peak number of GPUs and its GPU time. Outside allocations, GPUs come and go with cores.
     fn gpu_usage(&self, view: &JobView<'_>, used: &Entry) -> (u64, u64) {
         let gpus_in = |request: &Counts| u64::from(request.get(GPU).unwrap_or(0));
         if let Some(holds) = view.wants().holds.as_ref().filter(|_| used.started_ms > 0) {
@@ -219,7 +219,7 @@ impl Daemon {
         if is_reinstated {
             uncount_presumed_loss(&mut entry, view.wants().holds.is_some());
         }
-        // The node knows best how long a script has run that ended while it was away.
+        // For a script that ended while its node was disconnected, the node knows the run time best.
         let is_late = self.books.reported.age_ns > 0 && self.noted.ledger.entry(job, 0, 0).restarts == 0;
         let is_one_script = view.wants().holds.is_some() && !self.known.arrays.contains_key(&job);
         if let Some((_, ran_ns)) =
@@ -251,7 +251,7 @@ fn signal_of(view: &JobView<'_>, status: u8) -> u8 {
     if view.job().map_or_else(archived, |job| has(job.durable())) { signal } else { 0 }
 }
 
-/// Corrects the entry of a script that was given up with its node, and turned out to have ended in time.
+/// Corrects the entry of a script that was abandoned with its node, and turned out to have ended in time.
 fn uncount_presumed_loss(entry: &mut Entry, holds_cores: bool) {
     entry.elapsed_ms = entry.elapsed_ms.min(entry.ended_ms - entry.started_ms);
     let lost_ms = std::mem::take(&mut entry.lost_ms);
@@ -261,7 +261,7 @@ fn uncount_presumed_loss(entry: &mut Entry, holds_cores: bool) {
     entry.charged_ms = entry.charged_ms.saturating_sub(excess_ms);
 }
 
-/// Gives the entry of a script another run time, in which it has held its cores.
+/// Replaces the run time in a script's entry, and adjusts the core and GPU time to match.
 fn set_run_time(entry: &mut Entry, ran_ms: u64) {
     let core_ms =
         entry.core_ms.saturating_add(ran_ms * entry.cores).saturating_sub(entry.elapsed_ms * entry.cores);

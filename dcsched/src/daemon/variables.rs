@@ -1,5 +1,5 @@
-//! The variables of Slurm that depend on where a script or a step runs. They travel with each launch; the command that
-//! submits sets all others (`dcrun/src/tools/batch/variables.rs`).
+//! Slurm's environment variables that depend on where a script or step runs. They are sent with each launch; the
+//! submitting command sets all others.
 
 use super::Daemon;
 use dc_model::args::variable_entry;
@@ -18,7 +18,7 @@ fn value<'a>(record: &'a JobRecord, name: &str) -> Option<&'a str> {
     std::str::from_utf8(found?).ok()
 }
 
-/// A node's name and GPUs; `list` is the variable that lists these.
+/// The variables for a node's name and GPUs. `list` names the variable that lists the GPUs.
 fn of_node(name: String, devices: &[Device], list: &'static str) -> Variables {
     let mut variables = vec![("SLURM_TOPOLOGY_ADDR", name.clone()), ("SLURMD_NODENAME", name)];
     let gpus: Vec<String> =
@@ -29,7 +29,7 @@ fn of_node(name: String, devices: &[Device], list: &'static str) -> Variables {
     variables
 }
 
-/// The entry with a task's index stays the last.
+/// Adds the variables at the front, because the entry with a task's index must stay last.
 fn add(launch: &mut Launch, variables: &Variables) {
     launch.args.splice(..0, variables.iter().map(|(name, value)| variable_entry(name, value)));
 }
@@ -89,7 +89,7 @@ impl Daemon {
         }
     }
 
-    /// `nodes`: the node of each task.
+    /// Adds Slurm's step variables to each rank. `nodes` has the node of each task.
     pub(super) fn add_step_variables(&self, id: JobId, node: NodeId, nodes: &[NodeId], gang: &mut Gang) {
         let Some(step) = self.core.job(id).and_then(|view| view.wants().step.as_ref()) else { return };
         let (nodes, tasks) = (order::in_order(nodes), || gang.ranks.iter().flatten());

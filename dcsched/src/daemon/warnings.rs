@@ -1,5 +1,5 @@
-//! Warnings before a time limit: `--signal`, and mails. The scheduler gives them, since its clock enforces the
-//! limit, whether or not a command follows the job.
+//! Warnings before a time limit: `--signal`, and mails. The scheduler sends them, since its clock enforces the limit
+//! whether or not a client is attached.
 
 use super::{Daemon, clock};
 use dc_model::cluster::MailOn;
@@ -21,14 +21,14 @@ enum Kind {
     Mail(u64),
 }
 
-/// With a subtask where the limit is that of each task of an array.
+/// Identifies a warning. The subtask is set if the limit applies to each task of an array.
 type Key = (JobId, Option<SubtaskId>, Kind);
 
 /// Which jobs are to be warned, and when.
 #[derive(Debug, Default)]
 pub struct Warnings {
     due: BTreeSet<(Tick, Key)>,
-    /// The warnings of runs since this scheduler started; `None`: already given.
+    /// Due times of the warnings planned since this scheduler started; `None` if already sent.
     planned: BTreeMap<Key, Option<Tick>>,
 }
 
@@ -39,7 +39,7 @@ impl Warnings {
         self.due.first().map(|(due, _)| *due)
     }
 
-    /// The run of a task has ended; `None`: that of the job with all its tasks.
+    /// Drops the warnings of a task that has ended, or of the whole job if `task` is `None`.
     pub fn on_ended(&mut self, job: JobId, task: Option<SubtaskId>) {
         let last = (job, task.or(Some(SubtaskId(u32::MAX))), Kind::Mail(u64::MAX));
         while let Some((&key, &due)) = self.planned.range((job, task, Kind::Signal)..=last).next() {
@@ -48,7 +48,7 @@ impl Warnings {
         }
     }
 
-    /// Sets or moves a warning, unless it was given. `None`: there is no limit.
+    /// Sets or moves a warning, unless it was sent. `due` is `None` if there is no limit.
     fn plan(&mut self, key: Key, due: Option<Tick>) {
         match self.planned.get(&key) {
             Some(None) => return,
@@ -118,7 +118,6 @@ impl Daemon {
         running.into_iter().for_each(|subtask| self.plan_warnings(job, subtask));
     }
 
-    /// Gives the warnings that are due.
     pub(super) fn warn_jobs(&mut self) {
         let now = clock::now();
         while self.warnings.due().is_some_and(|due| due <= now)

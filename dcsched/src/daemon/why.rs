@@ -8,7 +8,7 @@ use dcsched_core::job::Phase;
 use std::io::Error;
 
 impl Daemon {
-    /// The line; empty for a job that has not ended, succeeded, or was stopped without a failure.
+    /// Returns why a job failed. Empty if it has not ended, has succeeded, or was stopped without a failure.
     pub(super) fn reason_of_end(&mut self, id: JobId) -> String {
         let Some(view) = self.core.job(id) else { return String::new() };
         if view.status().is_none_or(|status| status == exit::OK) {

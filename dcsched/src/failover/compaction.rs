@@ -14,7 +14,7 @@ pub struct HistoryCompactor {
     policy: CompactionPolicy,
     /// The revision for the next compaction, and when that is due.
     next: Option<(u64, Tick)>,
-    /// The last look has found keys of others.
+    /// The last check found keys that do not belong to dc.
     is_shared: bool,
 }
 
@@ -23,7 +23,7 @@ impl HistoryCompactor {
         Self { policy, next: None, is_shared: false }
     }
 
-    /// `revision` is etcd's current one.
+    /// Compacts etcd's history if that is due and allowed. `revision` is etcd's current revision.
     pub fn maybe_compact(&mut self, log: &mut Log, revision: u64, now: Tick) -> Result<(), LogError> {
         if self.policy == CompactionPolicy::Never || self.next.is_some_and(|(_, due)| now < due) {
             return Ok(());

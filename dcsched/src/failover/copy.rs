@@ -1,4 +1,4 @@
-//! A standby's copy of the leader's state: the journal, the state in memory, the books, and the files of keys.
+//! A standby's copy of the leader's state: the journal, the state in memory, the accounting database and the key files.
 
 use super::keys::KeyFiles;
 use super::log::Entry;
@@ -55,8 +55,8 @@ impl StateCopy {
         self.replica.set_membership(Some(Membership { epoch, run }))
     }
 
-    /// Applies and stores the records of consecutive entries of one epoch, without the first `overlap`. The books
-    /// and the keys are written first, so that a crash repeats their changes and never skips them.
+    /// Applies and stores the records of consecutive entries of one epoch, skipping the first `overlap`. The accounting
+    /// database and the keys are written first, so that a crash repeats their changes and never skips them.
     pub fn append(&mut self, entries: &[Entry], overlap: usize) -> Result<(), Failed> {
         let Some(Entry { span, .. }) = entries.first() else { return Ok(()) };
         let epoch = span.end.at.epoch;

@@ -1,5 +1,5 @@
-//! Turns connections away while this member does not lead. The greeting says so, which sends a command or a node on to
-//! the next address before its first request; a text follows, which older releases show too.
+//! Refuses connections while this member is not the leader. The handshake says so, which sends a client or node on to
+//! the next address before its first request. A text follows, which older releases show too.
 
 use crate::daemon::Settings;
 use crate::daemon::listeners::Listeners;
@@ -17,7 +17,7 @@ const KEPT_NS: u64 = 5_000_000_000;
 /// The longest wait, in ms; also the pause in accepting after an error.
 const LOOK_AGAIN_MS: u16 = 100;
 
-/// Dropping it closes its sockets.
+/// Refuses connections in a background thread. Dropping it closes the sockets.
 #[derive(Debug)]
 pub struct Doorman {
     /// The thread ends when this socket is closed.
@@ -89,7 +89,7 @@ impl Door {
         }
     }
 
-    /// Takes one connection at each listener; gives whether more can be taken at once.
+    /// Accepts one connection at each listener. Returns whether more can be accepted at once.
     fn accept(&mut self) -> bool {
         if self.visitors.len() >= CONNECTIONS_MAX {
             return false;

@@ -9,18 +9,18 @@ use dcsched_core::date;
 use dcsched_core::failover::{Fault, Head, Point, Span, Standby, Step};
 use dcsched_store::{TYPE_EPOCH, epoch_payload};
 
-/// The size that one read of the log aims at. Its number of entries follows from the sizes of the last ones.
+/// Target size of one read of the log. The number of entries to request is derived from the sizes of the last ones.
 const READ_BYTES: u64 = 2 << 20;
 const READ_ENTRIES_MAX: u32 = 1024;
-/// Requests for one claim: its answer may be lost.
+/// Attempts per claim, since a response may be lost.
 const CLAIM_TRIES: usize = 3;
 
-/// The result of a read.
+/// The result of reading the etcd log once.
 pub enum Polled {
     /// More entries are waiting.
     Behind,
     Waits,
-    /// This head, which may be none, may be replaced.
+    /// The leadership may be claimed by replacing this head, which may be absent.
     Free(Option<Head>),
     NoAnswer(LogError),
 }
@@ -37,7 +37,7 @@ pub struct Follower {
     pub member: Member,
     pub copy: StateCopy,
     pub standby: Standby,
-    /// The end of its journal, once the log has confirmed it.
+    /// The end of the standby's journal, once the log has confirmed it.
     has: Option<Point>,
     read_entries: u32,
     report_due: Tick,
@@ -106,7 +106,7 @@ impl Follower {
         Ok(())
     }
 
-    /// Publishes its position, once a beat. A failure shows at the next read.
+    /// Publishes the standby's position once per heartbeat. A failure shows at the next read.
     pub fn maybe_report(&mut self) {
         let now = clock::since_boot();
         if let Some((has, head)) = self.has.zip(self.standby.head()).filter(|_| now >= self.report_due) {
@@ -125,7 +125,7 @@ impl Follower {
         let (own, sent) = (self.copy.own(), clock::since_boot());
         let noted = self.copy.replay.noted.ledger.clock();
         let axis = clock::set_axis(self.copy.replay.core.axis(), noted, self.standby.tick_min(sent));
-        // A copy of this state that goes on alone never reaches the epochs of a new log.
+        // A copy of this state that continues alone never reaches the epochs of a new log.
         let first_epoch = self.copy.replica.next_epoch()?.max(clock::epoch_of_day());
         let mut head = self
             .standby

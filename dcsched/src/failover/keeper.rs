@@ -1,5 +1,5 @@
-//! The leader's thread beside the loop: reads the members' reports, deletes the entries that all have, and compacts
-//! etcd's history. It ends with the leadership.
+//! The leader's maintenance thread: reads the members' reports, deletes the log entries that all members have, and
+//! compacts etcd's history. It ends with the leadership.
 
 use super::compaction::HistoryCompactor;
 use super::leader::Leader;
@@ -41,7 +41,8 @@ pub fn start(member: Member, leader: Arc<Leader>, compact: CompactionPolicy) -> 
 
 impl Keeper {
     fn round(&mut self) -> Result<(), LogError> {
-        // Taking up a million jobs may last longer than the takeover time. The loop learns of a failure.
+        // Recovering a million jobs may take longer than the takeover time, so commit meanwhile. The event loop learns
+        // of a failure.
         if !self.leader.status().has_begun {
             let _ = self.leader.commit(Vec::new(), Term::Held);
         }

@@ -8,7 +8,7 @@ use dc_model::layouts;
 use dcsched_store::PAYLOAD_BYTES_MAX;
 use std::collections::BTreeSet;
 
-/// A piece of a [`Change`]: a byte of flags, then its bytes.
+/// Journal record type for a piece of a [`KeyFileChange`]: one byte of flags, then the piece's bytes.
 pub const KEYS: u16 = 64;
 const FIRST: u8 = 1;
 const LAST: u8 = 2;

@@ -12,20 +12,20 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tracing::debug;
 
-/// The most bytes of records in one commit, unless it is a single one: etcd refuses requests above 1.5 MiB.
+/// Limit on the record bytes in one commit, unless it has a single record: etcd refuses requests above 1.5 MiB.
 const COMMIT_BYTES_MAX: usize = PAYLOAD_BYTES_MAX / 2;
 
-/// What the threads of a leader share.
+/// State shared by the leader's threads.
 #[derive(Debug)]
 pub struct Status {
     pub lease: Lease,
     /// The last head that etcd has confirmed.
     pub head: Head,
-    /// The list of deaf members for the next commit.
+    /// Members that could not hear most nodes while leading, for the next commit.
     pub deaf: Vec<String>,
     /// Why the leadership is lost.
     pub lost: Option<String>,
-    /// The loop runs, and asks for commits.
+    /// The event loop is running and requests its own commits.
     pub has_begun: bool,
     /// A signal has asked the process to end.
     pub is_ending: bool,
@@ -69,7 +69,7 @@ impl Leader {
     /// Waits until this member may act. A commit must be under way if its lease has ended.
     ///
     /// # Errors
-    /// Why it has to step down.
+    /// Returns the reason why this member must step down.
     pub fn wait_for_lease(&self) -> Result<(), String> {
         let waits = |it: &mut Status| it.lost.is_none() && !it.lease.holds(clock::since_boot());
         let patience = Duration::from_nanos(self.timing.takeover_ns);
@@ -131,7 +131,7 @@ impl Leader {
     }
 }
 
-/// The store's way to the log.
+/// Mirrors the store's records into the etcd log.
 pub struct ToLog(pub Arc<Leader>);
 
 impl Mirror for ToLog {

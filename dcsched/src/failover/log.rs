@@ -10,7 +10,7 @@ use thiserror::Error;
 
 /// The first byte of every value.
 const VERSION: u8 = 1;
-/// What etcd stores beside an entry's records, roughly.
+/// Approximate bytes that etcd stores per entry, besides its records.
 const ENTRY_OVERHEAD_BYTES: u64 = 256;
 /// Sorts after all names and numbers.
 const LAST: &str = "~";
@@ -49,7 +49,7 @@ pub struct Entry {
     pub records: Vec<(u16, Vec<u8>)>,
 }
 
-/// What the records add to the size of the log.
+/// The number of bytes that these records add to the log.
 pub fn entry_bytes(records: &[(u16, Vec<u8>)]) -> u64 {
     let payloads: u64 = records.iter().map(|(_, payload)| payload.len() as u64 + 6).sum();
     if records.is_empty() { 0 } else { payloads + ENTRY_OVERHEAD_BYTES }
@@ -112,11 +112,11 @@ pub struct Overview {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Swapped {
     Done,
-    /// The head is this other one.
+    /// The head was not the expected one, but this.
     Lost(Option<Head>),
 }
 
-/// Each call is one request, and may have been applied although it fails.
+/// The replicated log in etcd. Each call is one request, which may have been applied even if it fails.
 #[derive(Clone, Debug)]
 pub struct Log {
     pub etcd: Etcd,
@@ -248,7 +248,7 @@ impl Log {
         Ok(self.etcd.is_full(self.timeout)?)
     }
 
-    /// Lets a full etcd take writes again if it has room; gives whether it was full and does.
+    /// Lets a full etcd accept writes again if it has enough space. Returns whether it did.
     pub fn disarm_if_room(&mut self) -> Result<bool, LogError> {
         Ok(self.etcd.disarm_if_room(self.timeout)?)
     }

@@ -1,4 +1,4 @@
-//! This scheduler as a member: its name, its way to etcd, and the report that it publishes.
+//! This scheduler as a fail-over member: its name, its etcd client, and the report that it publishes.
 
 use super::log::{Log, LogError};
 use crate::daemon::{self, Options, clock};
@@ -10,7 +10,6 @@ use dcsched_core::failover::{Point, Report, Timing};
 use dcsched_etcd::{Credentials, Etcd};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The time between two reads of dc.toml.
 const REREAD_NS: u64 = 5_000_000_000;
 
 #[derive(Clone, Debug)]
@@ -44,7 +43,7 @@ impl Member {
         })
     }
 
-    /// Publishes how far its journal has got, and the time of the newest head that it has seen.
+    /// Publishes the member's journal position, and the time of the newest head that it has seen.
     pub fn report(&mut self, has: Point, seen: Tick, clock_ahead_s: i64) -> Result<(), LogError> {
         let (member, version) = (self.name.clone(), env!("CARGO_PKG_VERSION").to_owned());
         let host = HostFacts { clock_ahead_s, ..self.host.get().unwrap_or_default() };
@@ -74,7 +73,7 @@ fn host_name() -> Result<String, String> {
     Ok(name)
 }
 
-/// The member's own host comes first: it is the nearest.
+/// Lists etcd's endpoints, with the member's own host first because it is the nearest.
 fn endpoints(failover: &Failover, name: &str) -> Vec<String> {
     let mut all = failover.etcd.clone();
     all.sort_by_key(|at| at.host.split('.').next() != Some(name));

@@ -39,7 +39,7 @@ pub(crate) fn blocked_text(member: &str) -> String {
 
 /// Runs as a member until a signal ends it.
 pub(crate) fn run(mut start: Start, failover: &Failover) -> Result<(), Failed> {
-    // Found at once: after an upgrade this path is the new program, and the running one has no name.
+    // Resolved at once: after an upgrade this path is the new program, and the running one has no name.
     let program =
         std::env::current_exe().map_err(|error| Failed::System(format!("its own path: {error}")))?;
     let member = Member::of(&start.options, &start.config, failover).map_err(Failed::Begin)?;
@@ -94,7 +94,7 @@ pub(crate) fn run(mut start: Start, failover: &Failover) -> Result<(), Failed> {
     }
 }
 
-/// Unlike the standard library's `exec`, this keeps the mask of signals.
+/// Executes `program` with this process's arguments. Unlike the standard library's `exec`, keeps the signal mask.
 fn execute(program: &std::path::Path) -> Errno {
     let text = |text: OsString| CString::new(text.into_vec()).unwrap_or_default();
     let args: Vec<_> = std::env::args_os().map(text).collect();

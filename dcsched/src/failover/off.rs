@@ -9,10 +9,10 @@ use dcsched_core::failover::{Head, Own, Point, Term};
 use dcsched_store::{TYPE_EPOCH, epoch_payload};
 use std::time::Duration;
 
-/// Rounds over etcd's members for one request.
+/// Attempts for one request; each goes to the next etcd member.
 const TRIES: usize = 6;
 
-/// Repeats a request that fails.
+/// Retries a failing etcd request.
 pub fn persist<T>(mut request: impl FnMut() -> Result<T, LogError>) -> Result<T, String> {
     let answer = (1..TRIES).find_map(|_| request().ok()).map_or_else(request, Ok);
     answer.map_err(|error| error.explained())
@@ -31,7 +31,7 @@ fn ended(member: &Member, own: Own) -> Head {
     }
 }
 
-/// Loses nothing. May be repeated. Gives the last record.
+/// Disables fail-over without losing records. Idempotent. Returns the last sequence number.
 pub fn turn_off(mut member: Member, settings: &Settings) -> Result<u64, Failed> {
     let no_quorum =
         |why| Failed::Begin(format!("{why}; if etcd is lost for good, add --force on the last leader"));
@@ -83,8 +83,8 @@ fn wait_for_head(follower: &mut Follower) -> Result<Option<Head>, Failed> {
     }
 }
 
-/// Takes this state as it is, in an epoch that no other member will reach, and ends the log if etcd answers. Gives
-/// the last record, and why the log was not ended.
+/// Accepts the local state as it is, in an epoch that no other member will reach, and ends the log if etcd answers.
+/// Returns the last sequence number, and why the log could not be ended.
 pub fn force_off(mut member: Member, settings: &Settings) -> Result<(u64, Option<String>), Failed> {
     let mut copy = StateCopy::open(settings)?;
     let (own, record) = (copy.own(), copy.own().at.record);

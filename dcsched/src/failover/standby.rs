@@ -16,7 +16,7 @@ use tracing::{debug, info, warn};
 enum State {
     Starting,
     CatchesUp,
-    /// This member leads, or did.
+    /// The standby has caught up with the named current or last leader.
     Follows(String),
     /// etcd lets no member lead.
     Blocked(ErrorCause),
@@ -26,9 +26,9 @@ pub struct Loop<'a> {
     follower: &'a mut Follower,
     settings: &'a Settings,
     state: State,
-    /// The first of the requests that have failed in a row.
+    /// When the first of the consecutive failed requests started.
     failing_since: Option<Tick>,
-    /// The next look at the space of a full etcd.
+    /// When a full etcd is next checked for free space.
     disarm_due: Tick,
     doorman: Option<Doorman>,
 }
@@ -60,7 +60,7 @@ impl<'a> Loop<'a> {
             let mut fds: Vec<_> = fds.map(|fd| PollFd::new(fd, PollFlags::POLLIN)).collect();
             // An interrupted wait only shortens the pause.
             let _ = poll(&mut fds, PollTimeout::try_from(wait_ns / 1_000_000).unwrap_or(PollTimeout::MAX));
-            // Commands that this process started as the leader.
+            // Reap commands that this process started while it was the leader.
             let _ = waitpid(None, Some(WaitPidFlag::WNOHANG));
             if std::iter::from_fn(|| signals.next_wish()).any(|wish| wish == Wish::End) {
                 return Ok(None);
@@ -112,7 +112,7 @@ impl<'a> Loop<'a> {
     fn on_failure(&mut self, began: Tick, error: &LogError) {
         let cause = error.cause();
         let is_lasting = if cause == ErrorCause::Full {
-            // Only a quorum refuses for that reason.
+            // A "full" error can only come from a quorum.
             self.failing_since = None;
             !self.maybe_disarm()
         } else {
@@ -140,7 +140,7 @@ impl<'a> Loop<'a> {
         }
     }
 
-    /// Gives whether etcd takes writes again.
+    /// Disarms etcd's space alarm if possible. Returns whether etcd accepts writes again.
     fn maybe_disarm(&mut self) -> bool {
         let (member, now) = (&mut self.follower.member, clock::since_boot());
         if now < self.disarm_due {

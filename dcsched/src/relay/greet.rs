@@ -1,5 +1,5 @@
-//! Sets up one connection: authentication, the node it wants, the connection there. In a thread, because
-//! names are looked up and the scheduler is asked on the way; the caller bounds the number of threads.
+//! Sets up one relayed connection: authenticates the client, reads which node it wants, and connects there. Runs in a
+//! thread, because it resolves names and may query the scheduler. The caller bounds the number of threads.
 
 use super::nodes::Nodes;
 use super::pair::Pair;
@@ -16,11 +16,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tracing::{debug, warn};
 
-/// Time until the command has named its node, in ns.
+/// Time allowed until the client has named its node.
 const HANDSHAKE_NS: u64 = 5_000_000_000;
-/// Time to connect to the node, in ns.
 const CONNECT_NS: u64 = 5_000_000_000;
-/// Time to send the answer, in ns.
 const ANSWER_NS: u64 = 2_000_000_000;
 /// Stack of a thread: nothing here needs more.
 const STACK_BYTES: usize = 512 << 10;
@@ -46,7 +44,7 @@ pub(super) struct Greeting {
     pub pump: Arc<Pump>,
 }
 
-/// A thread's slot, released when it ends, however it ends.
+/// Decrements the count of handshake threads when a thread ends, however it ends.
 struct Counted(Arc<AtomicUsize>);
 
 impl Drop for Counted {
@@ -99,7 +97,7 @@ impl Greeting {
         }
     }
 
-    /// The peer, and the node that it asks for.
+    /// Authenticates the peer. Returns its name and the node address that it asks for.
     fn asked(&mut self) -> Result<(String, String), String> {
         let end_ns = crate::daemon::now().saturating_add(HANDSHAKE_NS);
         let mut who = String::new();

@@ -3,8 +3,8 @@
 //! command and the node, so the relay needs no trust.
 //!
 //! - `nodes`: the addresses of the cluster's nodes; the relay connects to nothing else.
-//! - `greet`: sets up one connection to its node, in a thread of its own.
-//! - `pump`, `pair`: copy the bytes of all established connections, in one loop.
+//! - `handshake`: sets up one connection to its node, in a thread of its own.
+//! - `forwarder`, `pair`: copy the bytes of all established connections, in one loop.
 
 mod greet;
 mod nodes;
@@ -29,7 +29,7 @@ use tracing::{debug, info, warn};
 
 /// The most connections, if descriptors suffice: each takes two, and up to 32 KiB of buffers.
 const CONNECTIONS_MAX: usize = 8192;
-/// The most of one user from one address: each job has a connection for each of its nodes.
+/// Limit per user and address. It is high because a job has one connection for each of its nodes.
 const FROM_ONE_MAX: usize = CONNECTIONS_MAX / 4 * 3;
 /// The most connections that are still being set up: each has a thread.
 const GREETINGS_MAX: usize = 256;
@@ -37,21 +37,21 @@ const GREETINGS_MAX: usize = 256;
 const UNPROVED_FROM_ONE_MAX: usize = 64;
 /// Descriptors besides connections: files that are read, the scheduler, listeners.
 const DESCRIPTORS_BESIDE: u64 = 64;
-/// The most connections accepted at one address in a turn.
+/// Maximum number of connections accepted per address and loop iteration.
 const ACCEPTS_MAX: usize = 64;
 /// The longest wait, in ms: the peers file may have changed, threads may have ended.
 const LOOK_AGAIN_MS: u16 = 200;
 
-/// What a relay is started with.
+/// Command-line options of the relay.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Options {
     /// The configuration file, where one was named.
     pub config: Option<PathBuf>,
-    /// Where to listen, in the place of `streams.relay`.
+    /// Overrides `streams.relay` as the address to listen at.
     pub listen: Option<String>,
 }
 
-/// Why there is no relay: one line.
+/// Why the relay cannot run, in one line.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[error("{0}")]
 pub struct Failed(String);

@@ -1,5 +1,5 @@
-//! The addresses of this cluster's nodes, exactly as the scheduler tells them. It is asked when a node is
-//! wanted and the list is old or lacks it; while it does not answer, the last list holds.
+//! The addresses of the cluster's nodes, as listed by the scheduler. The list is refreshed when it is old or lacks a
+//! requested node. While the scheduler does not answer, the last list is used.
 
 use dc_config::{Config, HostPort};
 use dc_model::cluster::{FromClient, ToClient};
@@ -21,13 +21,12 @@ pub(super) struct Nodes {
 #[derive(Default)]
 struct Known {
     addresses: BTreeSet<String>,
-    /// When the scheduler told them.
+    /// When the scheduler last sent the addresses.
     told_ns: Option<u64>,
     asked_ns: Option<u64>,
 }
 
 impl Nodes {
-    /// The nodes of this configuration's scheduler.
     pub fn of(config: &Config) -> Self {
         let client = &config.client;
         // On a standby's host the daemons' user has no key but the one that vouches for the host's users.
@@ -39,7 +38,7 @@ impl Nodes {
         Self { scheduler, known: Mutex::default() }
     }
 
-    /// Whether this is the address of a node's peer port.
+    /// Fails unless `address` is the peer port of a node.
     pub fn look_up(&self, address: &str) -> Result<(), String> {
         // The lock is held while asking: the others wait for the answer.
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);

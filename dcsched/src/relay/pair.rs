@@ -8,7 +8,7 @@ use std::net::{Shutdown, TcpStream};
 
 /// Bytes of one read, and the longest backlog of one direction. A TLS record with its frame fits.
 pub(super) const CHUNK_BYTES: usize = 17 << 10;
-/// The most chunks of one direction in a turn, so that other connections get theirs.
+/// Limit on the chunks per direction and loop iteration, so that other connections are served too.
 const CHUNKS_MAX: usize = 8;
 
 /// One direction of a pair.
@@ -19,8 +19,8 @@ struct Way {
     ended: bool,
     /// The end was passed on, or the receiver is gone.
     over: bool,
-    /// The receiver is gone. Input is still read and dropped: closing the sender's socket with unread bytes
-    /// would lose the receiver's last words to it.
+    /// Input is still read and dropped: closing the sender's socket with unread bytes would lose the last data that the
+    /// receiver sent to it.
     broken: bool,
     bytes: u64,
 }
@@ -31,7 +31,7 @@ pub(super) struct Pair {
     ways: [Way; 2],
     /// When bytes last moved, in ns.
     pub moved_ns: u64,
-    /// A description of the connection, for people.
+    /// Describes the connection in the log.
     pub what: String,
     _place: Option<Place>,
 }
@@ -98,7 +98,7 @@ impl Pair {
             }
         }
         if way.ended && way.waits.is_empty() && !way.over {
-            // It may be gone already.
+            // The receiver may be gone already.
             let _ = sink.shutdown(Shutdown::Write);
             way.over = true;
         }

@@ -15,7 +15,6 @@ const IDLE_NS: u64 = 150_000_000_000;
 const BROKEN_NS: u64 = 5_000_000_000;
 /// How often timeouts are checked, in ns.
 const SWEEP_NS: u64 = 1_000_000_000;
-/// The poll token of the wake-up descriptor.
 const WAKE: u64 = u64::MAX;
 
 struct Inbox {
@@ -23,7 +22,7 @@ struct Inbox {
     wake: EventFd,
 }
 
-/// The handle by which connections are given to the loop.
+/// A handle for passing established connections to the forwarding thread.
 pub(super) struct Pump(Arc<Inbox>);
 
 impl Pump {
@@ -50,7 +49,6 @@ impl Pump {
         Ok(Self(inbox))
     }
 
-    /// Gives the loop another connection.
     pub fn take(&self, pair: Pair) {
         self.0.pairs.lock().unwrap_or_else(PoisonError::into_inner).push(pair);
         // A full counter means that the loop is being woken already.

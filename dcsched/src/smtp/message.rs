@@ -21,7 +21,7 @@ fn is_plain(line: &[u8]) -> bool {
     line.len() <= LINE_BYTES_MAX && line.iter().all(|byte| matches!(byte, b' '..=b'~' | b'\t'))
 }
 
-/// By RFC 2047, where that is needed.
+/// Encodes the subject by RFC 2047, if needed.
 fn encoded_subject(mut subject: &str) -> String {
     if is_plain(subject.as_bytes()) && !subject.contains("=?") {
         return subject.to_owned();
@@ -34,7 +34,7 @@ fn encoded_subject(mut subject: &str) -> String {
     words.join("\r\n ")
 }
 
-/// The name of the encoding, and the lines.
+/// Returns the name of the transfer encoding and the encoded lines.
 fn encoded_body(body: &[u8]) -> (&'static str, Vec<String>) {
     let lines: Vec<&[u8]> = body.strip_suffix(b"\n").unwrap_or(body).split(|byte| *byte == b'\n').collect();
     if !lines.iter().all(|line| is_plain(line)) {
@@ -47,7 +47,8 @@ fn encoded_body(body: &[u8]) -> (&'static str, Vec<String>) {
 }
 
 impl MailMessage<'_> {
-    /// All that follows the command DATA, up to the final dot. `to`: the addresses that the server has accepted.
+    /// Returns everything that follows the DATA command, including the final dot. `to` has the addresses that the
+    /// server accepted.
     pub(super) fn data(&self, from: &str, to: &[String], date: &str, id: &str) -> String {
         let (encoding, lines) = encoded_body(self.body);
         format!(

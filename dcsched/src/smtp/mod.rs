@@ -13,7 +13,7 @@ use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::net::{TcpStream, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
-/// Below the limit of the commands for alarms and `--notify`, so that these can report the failure.
+/// Shorter than the time limit of alarm and `--notify` commands, so that these can report the failure.
 const LIMIT: Duration = Duration::from_secs(dc_model::notify::LIMIT_S - 10);
 const CONNECT_LIMIT: Duration = Duration::from_secs(10);
 /// The pauses between tries to reach a server, which may be restarting.
@@ -39,7 +39,7 @@ pub fn send(server: &HostPort, message: &MailMessage<'_>) -> Result<(), String> 
     session.and_then(|it| it.deliver(message)).map_err(|why| format!("mail_server {server}: {why}"))
 }
 
-/// A connection whose reads and writes all end at one time.
+/// A TCP stream whose reads and writes share one deadline.
 struct TimedStream {
     stream: TcpStream,
     deadline: Instant,
@@ -135,8 +135,8 @@ impl SmtpSession {
         if reply.starts_with(code) { Ok(()) } else { Err(format!("it refuses {what}: {reply}")) }
     }
 
-    /// Gives the address as the server has accepted it. Postfix completes a user's name as it does for mail(1); Exim
-    /// demands a domain.
+    /// Adds a recipient, and returns the address in the form that the server accepted. Postfix completes a bare user
+    /// name as it does for mail(1); Exim demands a domain.
     fn add_recipient(&mut self, to: &str) -> Result<String, String> {
         let mut offer = |to: String| self.demand(&format!("RCPT TO:<{to}>"), '2', &to).map(|()| to);
         match offer(to.to_owned()) {

@@ -11,18 +11,18 @@ use dc_spool::lock::Lock;
 use std::path::Path;
 use std::time::SystemTime;
 
-/// Reads of a directory in use before an error counts as damage.
+/// A directory in use is read this many times before an error counts as damage.
 const TRIES_MAX: usize = 10;
 
-/// Whether [`copy`] writes files with such a name.
+/// Whether [`copy_state_dir`] writes files with such a name.
 #[must_use]
 pub fn is_copied(name: &str) -> bool {
     [layout::CLUSTER, layout::RUNNING].contains(&name)
         || layout::parse_segment(name.as_ref()).or(layout::parse_snapshot(name.as_ref())).is_some()
 }
 
-/// Copies the newest snapshot and the valid records after it into an empty directory, without the lock. The
-/// copy has all that was durable at the call. A scheduler refuses it until [`Stopped::restore`].
+/// Copies the newest snapshot and the valid records after it into an empty directory, without the lock. The copy has
+/// everything that was durable at the call. A scheduler refuses it until [`OfflineStore::restore`].
 pub fn copy(from: &Path, to: &Dir) -> Result<(), StoreError> {
     let dir = fsck::open(from)?;
     let cluster = identity(&dir)?;
@@ -52,7 +52,7 @@ pub fn lock(dir: &Dir) -> Result<Lock, StoreError> {
     owner::take(dir)
 }
 
-/// A state directory that is locked and read, without a new epoch. It may be a copy.
+/// A state directory that is locked and read without starting a new epoch. It may be a copy.
 #[derive(Debug)]
 pub struct Stopped {
     dir: Dir,
@@ -93,8 +93,8 @@ impl Stopped {
         path.metadata().and_then(|it| it.modified()).map_err(|error| FileError::io(Op::Stat, &path, error))
     }
 
-    /// Appends records (type and payload) in a new epoch of at least `epoch_min`, all or none, and accepts the
-    /// directory as the original. Gives the epoch.
+    /// Atomically appends records (type and payload) in a new epoch of at least `epoch_min`, and accepts the directory
+    /// as the original. Returns the epoch.
     pub fn restore(self, epoch_min: u32, records: &[(u16, Vec<u8>)]) -> Result<u32, StoreError> {
         let next = |last: u32, what| {
             last.checked_add(1).ok_or_else(|| StoreError::Numbers { dir: self.dir.path().to_owned(), what })
@@ -116,7 +116,7 @@ impl Stopped {
         Ok(epoch)
     }
 
-    /// Accepts the directory, as it is, as a standby's.
+    /// Accepts the directory unchanged as a standby's state.
     pub fn restore_as_member(self) -> Result<(), StoreError> {
         member::write(&self.dir, Some(member::Membership::default()))?;
         Ok(running::unmark(&self.dir)?)

@@ -4,7 +4,8 @@
 use crate::{ClusterUuid, StoreError, layout, read, snapshot};
 use dc_spool::files::Dir;
 
-/// Removes obsolete files; gives their number. What a crash leaves behind is removed by the next call.
+/// Removes obsolete snapshots and segments, and returns their number. Leftovers of a crash are removed by the next
+/// call.
 pub(crate) fn clean(dir: &Dir, cluster: ClusterUuid) -> Result<usize, StoreError> {
     let (snapshots, segments) = read::names(dir)?;
     // Only readable snapshots count as generations: the newest, and the one to fall back to.

@@ -12,11 +12,11 @@ use std::fmt::Write as _;
 use std::io::{self, Write};
 use std::path::Path;
 
-/// A record's contents, for people and programs.
+/// A journal record's name and fields, for `dcsched dump`.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Described {
     pub name: String,
-    /// Its fields, in order.
+    /// The record's fields, in order.
     pub fields: Vec<(String, Value)>,
 }
 
@@ -32,7 +32,7 @@ pub enum DumpFormat {
     Json,
 }
 
-/// A record of which only the bytes are known.
+/// Describes a record of unknown type by its bytes.
 #[must_use]
 pub fn undescribed(kind: u16, payload: &[u8]) -> Described {
     let hex = payload.iter().fold(String::with_capacity(payload.len() * 2), |mut hex, byte| {

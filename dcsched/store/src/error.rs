@@ -1,4 +1,4 @@
-//! Why the store cannot be opened, written or read: one line each, what, where, and what to do.
+//! The store's errors. Each message is one line: what failed, where, and what to do.
 
 use crate::ClusterUuid;
 use dc_spool::files::{FileError, shown};
@@ -12,14 +12,14 @@ pub enum StoreError {
     /// An I/O error. After a failed write or sync the journal stops, without a retry.
     #[error(transparent)]
     File(#[from] FileError),
-    /// There is no identity in the directory.
+    /// The directory has no `cluster` file.
     #[error("{} is not a state directory of dcsched: dcsched init makes one", shown(.dir))]
     NotMade { dir: PathBuf },
     #[error("{} is a state directory already; it is left as it is", shown(.dir))]
     Made { dir: PathBuf },
     #[error("{} is not empty and not a state directory: name one that is new or empty", shown(.dir))]
     NotEmpty { dir: PathBuf },
-    /// Other users may enter it.
+    /// Other users may enter the directory.
     #[error("{} is accessible to other users (mode {mode:03o}): chmod 700 it", shown(.dir))]
     Mode { dir: PathBuf, mode: u32 },
     #[error("{} is in use by {owner}: one dcsched at a time", shown(.dir))]
@@ -28,7 +28,7 @@ pub enum StoreError {
         /// The owner, as the lock file says.
         owner: String,
     },
-    /// It was copied from a scheduler that had not stopped cleanly.
+    /// The directory was copied from a scheduler that had not stopped cleanly.
     #[error(
         "{} is a copy of a running scheduler's state, so finished jobs could run again and job numbers repeat: \
          run dcsched restore --in-place",
@@ -41,14 +41,13 @@ pub enum StoreError {
         shown(.dir)
     )]
     Member { dir: PathBuf },
-    /// The [`crate::Mirror`] has failed.
+    /// The [`crate::JournalMirror`] has failed.
     #[error("{0}")]
     Mirror(String),
     /// A file's header is not accepted.
     #[error("{}: {error}", shown(.path))]
     Header {
         path: PathBuf,
-        /// What is wrong with it.
         error: HeaderError,
     },
     /// A file of another cluster.
@@ -56,7 +55,7 @@ pub enum StoreError {
     Foreign {
         path: PathBuf,
         expected: ClusterUuid,
-        /// The one that the file names.
+        /// The cluster that the file names.
         found: ClusterUuid,
     },
     /// A segment that is needed is not there.
@@ -66,17 +65,17 @@ pub enum StoreError {
     #[error("{} has no snapshot that can be read ({why}); restore one from a copy (dcsched fsck tells more)", shown(.dir))]
     NoSnapshot {
         dir: PathBuf,
-        /// What is wrong with the newest.
+        /// Why the newest snapshot is unreadable.
         why: String,
     },
-    /// Records that had been acknowledged are not there any more.
+    /// Acknowledged records are damaged or lost.
     #[error(
         "{} is damaged at byte {at}: {why}. It is left as it is; restore it from a copy (dcsched fsck tells more)",
         shown(.path)
     )]
     Corrupt {
         path: PathBuf,
-        /// Where, in bytes from its start.
+        /// Byte offset of the damage in the file.
         at: u64,
         why: &'static str,
     },
@@ -85,7 +84,7 @@ pub enum StoreError {
 }
 
 impl StoreError {
-    /// From the header of the file at `path`.
+    /// Converts an error in the header of the file at `path`.
     pub(crate) fn header(path: PathBuf, error: HeaderError) -> Self {
         match error {
             HeaderError::Foreign { expected, found } => {
@@ -102,10 +101,9 @@ pub enum AppendError {
     /// The disk is full: only records marked as reserved are taken until there is space again.
     #[error("no new work is accepted, the journal's disk is full: {0}")]
     Full(FileError),
-    /// Too much waits for the disk: try again when more is durable.
+    /// Too many bytes wait for the disk. Retry when more is durable.
     #[error("{pending_bytes} bytes of records wait for the disk already: try again in a moment")]
     Busy {
-        /// What waits, in bytes.
         pending_bytes: u64,
     },
     /// Even the reserved space is used up, or too much waits for the disk.
@@ -113,7 +111,7 @@ pub enum AppendError {
         "the journal's disk is full, and what was reserved there is used up ({room_bytes} bytes are left): free space on it"
     )]
     Exhausted {
-        /// What is left, in bytes.
+        /// Reserved space that is left.
         room_bytes: u64,
     },
     /// The record is longer than the reader accepts.
@@ -123,7 +121,7 @@ pub enum AppendError {
     Stopped(StoreError),
 }
 
-/// Why a snapshot was not begun.
+/// Why a snapshot was not started.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum SnapshotError {
     /// An earlier snapshot is still being written.
@@ -137,7 +135,7 @@ pub enum SnapshotError {
     Ahead { at_seq: u64 },
     #[error(transparent)]
     Stopped(StoreError),
-    /// No thread could be started for it.
+    /// The snapshot thread could not be started.
     #[error("cannot start a thread: {0}")]
     Thread(String),
 }

@@ -1,5 +1,5 @@
-//! Checks a state directory: its files, the first damage and what that costs. The repair removes nothing that
-//! was ever acknowledged, and keeps aside what it removes.
+//! Checks a state directory: its files, the first damage, and which records that costs. The repair removes nothing that
+//! was ever acknowledged, and keeps a copy of what it removes.
 
 use crate::read::{self, Tail};
 use crate::segment::{PAYLOAD_BYTES_MAX, SEGMENT_BYTES_MAX};
@@ -11,26 +11,26 @@ use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-/// A snapshot, as it was found.
+/// The result of checking one snapshot file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SnapshotReport {
     pub number: u32,
-    /// Record it stands for, epoch, bytes of state, and digest; or why it cannot be read.
+    /// Last covered record, epoch, state size and digest; or why the snapshot cannot be read.
     pub found: Result<(u64, u32, usize, u128), String>,
 }
 
-/// A segment, as it was found.
+/// The result of checking one journal segment.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SegmentReport {
     pub number: u32,
-    /// The run that wrote it.
+    /// The epoch in which the segment was written.
     pub epoch: u32,
     pub file_bytes: u64,
-    /// Valid bytes; 0 if not even its header was acknowledged.
+    /// Valid bytes; 0 if not even the segment's header was acknowledged.
     pub valid_bytes: u64,
-    /// Number of its first record, if it has one.
+    /// Sequence number of the segment's first record, if it has one.
     pub first_seq: u64,
-    /// Valid records in it.
+    /// Number of valid records.
     pub records: usize,
 }
 
@@ -43,18 +43,18 @@ pub struct Damage {
     pub proven_seq: u64,
 }
 
-/// What a check found. Nothing was changed.
+/// The result of checking a state directory.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Report {
     pub cluster: ClusterUuid,
-    /// The process that has it open; the report may be outdated then.
+    /// The process that holds the directory's lock. If set, the report may be outdated.
     pub held_by: Option<String>,
-    /// Whether a scheduler refuses it as a copy.
+    /// Whether a scheduler would refuse the directory as a copy.
     pub is_copy: bool,
     pub snapshots: Vec<SnapshotReport>,
     /// Segments from the newest valid snapshot on.
     pub segments: Vec<SegmentReport>,
-    /// Segments kept only for the snapshot before.
+    /// Number of segments kept only for the previous snapshot.
     pub segments_older: usize,
     pub records: usize,
     pub tail: Tail,
@@ -69,7 +69,7 @@ pub struct Report {
 /// Reads all of a state directory. Takes no lock, and changes nothing.
 ///
 /// # Errors
-/// When it is no state directory, or cannot be read at all.
+/// Fails if the path is not a state directory, or cannot be read at all.
 pub fn check(path: &Path) -> Result<Report, StoreError> {
     let dir = open(path)?;
     check_in(&dir)
@@ -145,9 +145,8 @@ fn proven_seq(dir: &Dir, cluster: ClusterUuid, found: &read::Found) -> u64 {
     highest
 }
 
-/// Removes what was never acknowledged and what interrupted writers left, and moves damaged snapshots that
-/// are not needed aside. Gives a line for each change. What is cut from a segment is kept in a file beside
-/// it.
+/// Removes unacknowledged records and leftovers of interrupted writers, and moves aside damaged snapshots that are not
+/// needed. Returns a line for each change. Bytes cut from a segment are saved in a file beside it.
 ///
 /// # Errors
 /// When another process has the directory; when acknowledged data is damaged, which no repair brings back,

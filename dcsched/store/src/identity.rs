@@ -39,7 +39,7 @@ pub fn init(path: &Path) -> Result<ClusterUuid, StoreError> {
     init_on(Arc::new(Linux), path)
 }
 
-/// As [`init`], on a disk of the caller's.
+/// Like [`init`], on the given disk implementation.
 pub fn init_on(disk: Arc<dyn Disk>, path: &Path) -> Result<ClusterUuid, StoreError> {
     let mut uuid = [0; 16];
     getrandom::fill(&mut uuid).map_err(|_| FileError::os(Op::Create, path, Errno::EIO))?;
@@ -85,7 +85,7 @@ pub fn init_on(disk: Arc<dyn Disk>, path: &Path) -> Result<ClusterUuid, StoreErr
 /// Reads the ID of the cluster whose state this is.
 ///
 /// # Errors
-/// When it is no state directory, of a newer version, or damaged.
+/// Fails if the directory is not a state directory, has a newer format, or is damaged.
 pub fn identity(dir: &Dir) -> Result<ClusterUuid, StoreError> {
     let path = dir.path_of(CLUSTER);
     let bytes = match dir.read(CLUSTER, 4096) {
@@ -101,7 +101,7 @@ pub fn identity(dir: &Dir) -> Result<ClusterUuid, StoreError> {
     Ok(ClusterUuid(header.job.0))
 }
 
-/// Refuses a directory that other users may enter: it names users and what they run.
+/// Refuses a directory that other users may enter, since it reveals who runs what.
 pub(crate) fn check_mode(dir: &Dir) -> Result<(), StoreError> {
     let stat = fstat(dir).map_err(|errno| FileError::os(Op::Open, dir.path(), errno))?;
     let mode = stat.st_mode & 0o777;

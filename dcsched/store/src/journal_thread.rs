@@ -6,7 +6,8 @@ use crate::queue::{Batch, Next, Queue};
 use crate::writer::Writer;
 use nix::sys::eventfd::EventFd;
 
-/// A second home of the journal. It gets each record first, so the disk never has a record that the mirror lacks.
+/// A second copy of the journal. The mirror gets each record first, so the disk never has a record that the mirror
+/// lacks.
 pub trait Mirror: Send {
     /// Returns when the records (type and payload), which may be none, are durable. An error stops the journal.
     fn commit(&mut self, records: &mut dyn Iterator<Item = (u16, &[u8])>) -> Result<(), String>;
@@ -36,7 +37,7 @@ pub(crate) fn run(mut writer: Writer, mut mirror: Option<Box<dyn Mirror>>, queue
     }
 }
 
-/// Gives the number of the batch's last record, if it has any.
+/// Commits a batch to the mirror and then to the disk. Returns its last sequence number, if it has records.
 fn commit(
     writer: &mut Writer,
     mirror: &mut Option<Box<dyn Mirror>>,

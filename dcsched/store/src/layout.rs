@@ -3,13 +3,13 @@
 
 use std::ffi::OsStr;
 
-/// The identity; a directory with this file is a state directory.
+/// Holds the cluster's id. A directory with this file is a state directory.
 pub const CLUSTER: &str = "cluster";
 /// Exists from the start of a scheduler to its clean stop.
 pub(crate) const RUNNING: &str = "running";
 pub(crate) const MEMBER: &str = "member";
 pub(crate) const DIR_MODE: u32 = 0o700;
-/// Mode of every file in it.
+/// Mode of every file in a state directory.
 pub(crate) const FILE_MODE: u32 = 0o600;
 
 /// A segment of the journal: `journal.000001`.
@@ -22,12 +22,12 @@ pub(crate) fn snapshot(number: u32) -> String {
     format!("snapshot.{number:06}")
 }
 
-/// The number of a segment's name.
+/// Parses the number from a segment's file name.
 pub(crate) fn parse_segment(name: &OsStr) -> Option<u32> {
     parse(name, "journal.", segment)
 }
 
-/// The number of a snapshot's name.
+/// Parses the number from a snapshot's file name.
 pub(crate) fn parse_snapshot(name: &OsStr) -> Option<u32> {
     parse(name, "snapshot.", snapshot)
 }

@@ -1,11 +1,11 @@
-//! One process at a time: a lock that the kernel releases when its owner ends, and a note of who that is.
+//! The state directory's lock. The kernel releases it when its owner exits, and the lock file names that owner.
 
 use crate::StoreError;
 use dc_spool::files::{Dir, shown};
 use dc_spool::layout::LOCK;
 use dc_spool::lock::{Lock, LockError};
 
-/// Takes the lock, or fails with its owner; never waits.
+/// Takes the lock without waiting. The error names the current owner.
 pub(crate) fn take(dir: &Dir) -> Result<Lock, StoreError> {
     let boot = boot_id();
     match Lock::take_as(dir, &format!("{} {boot}", std::process::id())) {
@@ -35,7 +35,6 @@ fn owner(dir: &Dir, boot: &str) -> String {
     }
 }
 
-/// The kernel's boot ID.
 fn boot_id() -> String {
     let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     let text = text.trim();

@@ -13,18 +13,18 @@ use std::time::{Duration, Instant};
 /// Whether a record may use the reserved space.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Room {
-    /// Something new: refused early when the disk is full.
+    /// New work, which is refused early when the disk is full.
     Normal,
-    /// The end or cancel of existing work: taken as long as there is any space.
+    /// The end or cancellation of existing work, which is accepted as long as there is any space.
     Reserved,
 }
 
-/// Records in a row, in one piece of memory.
+/// Consecutive records in one buffer.
 #[derive(Default, Debug)]
 pub(crate) struct Batch {
     payloads: Vec<u8>,
     records: Vec<(u16, u32)>,
-    /// Their size in a segment.
+    /// The size of the records in a segment, with their frames.
     pub framed_bytes: u64,
 }
 
@@ -58,11 +58,11 @@ fn framed_bytes(payload_bytes: usize) -> u64 {
 #[derive(Debug)]
 pub(crate) struct State {
     queue: Batch,
-    /// Records taken that are not durable yet, in bytes of a segment.
+    /// Framed size of the accepted records that are not durable yet.
     pending_bytes: u64,
     /// Space allocated on disk beyond what is durable.
     room_bytes: u64,
-    /// The newest record that was taken.
+    /// The newest record that was accepted.
     pub last_seq: u64,
     pub durable_seq: u64,
     /// Bytes of records made durable since the last snapshot that is durable.
@@ -77,7 +77,7 @@ pub(crate) struct State {
     retry_at: Option<Instant>,
 }
 
-/// What the journal's thread has to do next.
+/// The journal thread's next task.
 pub(crate) enum Next {
     Commit(Batch),
     /// Ask the disk for space again.
@@ -86,8 +86,8 @@ pub(crate) enum Next {
     End,
 }
 
-/// The shared state behind a lock, with two conditions: work for the journal's thread, and news for threads
-/// that wait for the disk.
+/// The queue between the event loop and the journal thread. One condition signals work for that thread, the other
+/// progress for threads that wait for the disk.
 #[derive(Debug)]
 pub(crate) struct Queue {
     state: Mutex<State>,
@@ -119,7 +119,7 @@ impl Queue {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes a record; gives it its number.
+    /// Accepts a record and returns its sequence number.
     pub fn append(&self, kind: u16, payload: &[u8], room: Room) -> Result<u64, AppendError> {
         if payload.len() > PAYLOAD_BYTES_MAX {
             return Err(AppendError::TooLong { bytes: payload.len() });
@@ -154,7 +154,7 @@ impl Queue {
         Ok(state.last_seq)
     }
 
-    /// Wakes the journal's thread to write what was taken.
+    /// Wakes the journal thread to write the accepted records.
     pub fn sync(&self) {
         let state = &mut *self.lock();
         if !state.queue.records.is_empty() {
@@ -230,7 +230,7 @@ impl Queue {
         self.news.notify_all();
     }
 
-    /// The journal has stopped: all further records are refused.
+    /// Stops the journal: all further records are refused.
     pub fn fail(&self, error: StoreError) {
         let state = &mut *self.lock();
         state.failed.get_or_insert(error);

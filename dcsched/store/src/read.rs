@@ -19,12 +19,12 @@ use std::fmt;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Tail {
     Clean,
-    /// It ends with bytes that were never acknowledged; they are ignored.
+    /// The journal ends with bytes that were never acknowledged. They are ignored.
     Torn {
         segment: u32,
-        /// Where they begin, in bytes.
+        /// Offset of the first such byte in the segment.
         at: u64,
-        /// How many they are, up to the last that is not zero.
+        /// Number of such bytes, up to the last that is not zero.
         bytes: u64,
     },
 }
@@ -47,7 +47,7 @@ impl fmt::Display for Tail {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RecordRef<'a> {
     pub seq: u64,
-    /// The run of the scheduler that wrote it.
+    /// The epoch in which the record was written.
     pub epoch: u32,
     pub kind: u16,
     pub payload: &'a [u8],
@@ -59,7 +59,7 @@ pub(crate) struct Loaded {
     pub header: SegmentHeader,
     pub shared: Shared,
     pub bytes: Vec<u8>,
-    /// Valid bytes; 0 if not even its header was acknowledged.
+    /// Valid bytes; 0 if not even the segment's header was acknowledged.
     pub valid_bytes: u64,
     pub places: Vec<usize>,
 }
@@ -85,13 +85,13 @@ impl Records {
     }
 }
 
-/// What can be read of a state directory, up to the first error.
+/// The readable contents of a state directory, up to the first error.
 #[derive(Debug)]
 pub(crate) struct Found {
     /// Newer snapshots that are damaged, and why.
     pub passed_over: Vec<(u32, Unreadable)>,
     pub snapshot: Option<Snapshot>,
-    /// The numbers of all snapshot and segment files, rising.
+    /// The numbers of all snapshot and segment files, ascending.
     pub snapshots: Vec<u32>,
     pub segments: Vec<u32>,
     /// The segments from the snapshot on.
@@ -132,7 +132,7 @@ pub(crate) fn read(dir: &Dir, cluster: ClusterUuid) -> Found {
     reader.found
 }
 
-/// Names in the directory: snapshots and segments, rising.
+/// Lists the numbers of the snapshots and of the segments, ascending.
 pub(crate) fn names(dir: &Dir) -> Result<(Vec<u32>, Vec<u32>), FileError> {
     let entries = dir.list()?;
     let numbers = |parse: fn(&std::ffi::OsStr) -> Option<u32>| {
@@ -143,7 +143,7 @@ pub(crate) fn names(dir: &Dir) -> Result<(Vec<u32>, Vec<u32>), FileError> {
     Ok((numbers(layout::parse_snapshot), numbers(layout::parse_segment)))
 }
 
-/// Reads a segment's header. One of another cluster or a newer dc is an error at once; any other invalid one
+/// Reads a segment's header. A header of another cluster or a newer dc is an error at once; any other invalid header
 /// may never have been acknowledged.
 pub(crate) fn header(
     dir: &Dir,
@@ -174,7 +174,7 @@ struct Reader<'a> {
 struct End {
     seq: u64,
     crc: u32,
-    /// Its length, if the directly following segment names it.
+    /// The segment's length, if the directly following segment names it.
     bytes: Option<u64>,
 }
 
@@ -222,7 +222,7 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// Takes the newest valid snapshot; gives the number of the last record it covers.
+    /// Loads the newest valid snapshot, and returns the number of the last record that it covers.
     fn choose_snapshot(&mut self) -> Result<u64, StoreError> {
         for number in self.found.snapshots.clone().into_iter().rev() {
             match snapshot::read(self.dir, self.cluster, number) {
@@ -293,7 +293,7 @@ impl Reader<'_> {
         let (before, epoch) = (self.found.before, self.found.epoch);
         let damaged = StoreError::header(self.dir.path_of(layout::segment(number)), error);
         let bytes = self.dir.read(layout::segment(number), SEGMENT_BYTES_MAX)?;
-        // Its epoch is that of the segment before or a new run's; all else in its header is known.
+        // The segment's epoch is the previous one's or the next; the rest of its header is known.
         let could_be = [epoch, epoch.saturating_add(1)].map(|epoch| SegmentHeader { number, epoch, before });
         if let Some(end) = end {
             let nothing_in_it = end.seq == before.seq && end.crc == before.crc && end.bytes.unwrap_or(0) == 0;
@@ -407,7 +407,7 @@ fn torn(segment: u32, file: &[u8], at: usize) -> Tail {
     Tail::Torn { segment, at: at as u64, bytes: end.saturating_sub(at) as u64 }
 }
 
-/// The CRC of a record that is durable, by its number; 0 for number 0.
+/// Returns the CRC of the durable record `seq`, or 0 if `seq` is 0.
 pub(crate) fn crc_of(dir: &Dir, cluster: ClusterUuid, seq: u64) -> Result<u32, StoreError> {
     let (_, segments) = names(dir)?;
     for number in segments.iter().rev() {

@@ -1,5 +1,5 @@
 //! A state directory that is locked and read, and is appended to synchronously: a standby's copy of the leader's
-//! journal. Every [`crate::Store`] begins as one.
+//! journal. Every [`crate::JournalStore`] starts as one.
 
 use crate::queue::Batch;
 use crate::writer::Writer;
@@ -26,11 +26,11 @@ pub struct Replica {
     last_segment: u32,
     /// Where the journal ends.
     pub(crate) before: Before,
-    /// Made with the first record, whose epoch the segment must have.
+    /// Created with the first record, whose epoch the segment must have.
     pub(crate) writer: Option<Writer>,
     pub(crate) tail_bytes: u64,
     membership: Option<Membership>,
-    /// Lines for the operator that arose from appending.
+    /// Warnings for the operator that arose from appending.
     pub notes: Vec<String>,
     pub(crate) owner: Lock,
 }
@@ -39,7 +39,7 @@ impl Replica {
     /// Takes the directory's lock and reads it.
     ///
     /// # Errors
-    /// When another process has it, when acknowledged data is damaged or missing, or on an I/O error.
+    /// Fails if another process holds the lock, if acknowledged data is damaged or missing, or on an I/O error.
     pub fn open_on(
         disk: Arc<dyn Disk>,
         path: &Path,
@@ -123,7 +123,7 @@ impl Replica {
         self.tail_bytes
     }
 
-    /// Set if the directory belongs to a member of a fail-over. [`crate::Store::open`] refuses it then.
+    /// Set if the directory belongs to a member of a fail-over. [`crate::JournalStore::open`] refuses it then.
     #[must_use]
     pub fn membership(&self) -> Option<Membership> {
         self.membership
@@ -172,7 +172,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Writes the state after the last record. After a failure the next try is due after as many records again.
+    /// Writes a snapshot of the state after the last record. After a failure, the next one is due after as many records
+    /// again.
     pub fn snapshot(&mut self, state: &Pieces) -> Result<SnapshotDone, StoreError> {
         self.tail_bytes = 0;
         snapshot_thread::write(&self.dir, self.cluster, self.epoch, self.before.seq, state)
@@ -184,7 +185,7 @@ impl Replica {
     }
 }
 
-/// Notes for the operator about a directory that opens.
+/// Collects warnings for the operator about a directory that can still be opened.
 fn notes(found: &read::Found) -> Vec<String> {
     let mut notes = Vec::new();
     let used = found.snapshot.as_ref().map(|snapshot| layout::snapshot(snapshot.stands.number));

@@ -38,7 +38,7 @@ pub(crate) fn unmark(dir: &Dir) -> Result<(), FileError> {
     if dir.remove(RUNNING)? { dir.sync() } else { Ok(()) }
 }
 
-/// A mark that cannot be parsed counts as a copy: the store writes it atomically.
+/// Whether the directory is a copy. A mark that cannot be parsed counts as one, since the store writes it atomically.
 pub(crate) fn is_copy(dir: &Dir) -> Result<bool, FileError> {
     let bytes = match dir.read(RUNNING, BYTES_MAX) {
         Err(error) if error.is_not_found() => return Ok(false),

@@ -8,10 +8,9 @@ use dc_spool::header::{FileKind, HEADER_BYTES, Header, HeaderError};
 use dc_spool::journal::Before;
 use dc_spool::journal::frame::Shared;
 
-/// Bytes of a segment's header.
 pub const SEGMENT_HEADER_BYTES: usize = HEADER_BYTES + MORE_BYTES;
 
-/// The longest record, in bytes.
+/// Maximum size of a record's payload.
 pub const PAYLOAD_BYTES_MAX: usize = 1 << 20;
 
 /// The type of the store's own record, the first of each run: its epoch.
@@ -25,14 +24,14 @@ pub(crate) const SEGMENT_BYTES_MAX: u64 = 2 << 30;
 
 const MORE_BYTES: usize = 24;
 
-/// What a segment's header says.
+/// The decoded header of a journal segment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct SegmentHeader {
-    /// Its number, as in the file name.
+    /// The segment's number, as in the file name.
     pub number: u32,
-    /// The run of the scheduler that wrote it.
+    /// The epoch in which the segment was written.
     pub epoch: u32,
-    /// Where the segment before it ends; its own first record is the one after.
+    /// Where the previous segment ends. This segment's first record follows that.
     pub before: Before,
 }
 

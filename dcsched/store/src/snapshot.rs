@@ -9,7 +9,6 @@ use dc_spool::header::{FileKind, HEADER_BYTES, Header, HeaderError};
 use thiserror::Error;
 use xxhash_rust::xxh3::Xxh3;
 
-/// Bytes of a snapshot's header.
 pub const SNAPSHOT_HEADER_BYTES: usize = HEADER_BYTES + MORE_BYTES;
 
 /// Bytes of state in a chunk; the last may have fewer.
@@ -24,18 +23,18 @@ pub const STATE_BYTES_MAX: u64 = 4 << 30;
 const MORE_BYTES: usize = 32;
 const ALIGN: usize = 8;
 
-/// What a snapshot stands for.
+/// A snapshot's number, and the journal record up to which it reaches.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Stands {
     pub number: u32,
-    /// The last record whose effect is in it; 0 for none.
+    /// The last record that the snapshot covers; 0 for none.
     pub seq: u64,
     pub crc: u32,
-    /// The epoch in which it was written.
+    /// The epoch in which the snapshot was written.
     pub epoch: u32,
 }
 
-/// A snapshot that was read and is whole.
+/// A snapshot that was read and verified.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Snapshot {
     pub stands: Stands,
@@ -77,7 +76,7 @@ fn header(cluster: ClusterUuid, stands: Stands, state_bytes: u64, state_crc: u32
     header.encode(FileKind::Snapshot, &more.bytes)
 }
 
-/// Writes a snapshot by the file rules; when this returns it is durable under its name.
+/// Writes a snapshot atomically and durably, and returns its digest.
 pub(crate) fn write(
     dir: &Dir,
     cluster: ClusterUuid,
@@ -142,7 +141,7 @@ fn chunk_crc(seed: u32, chunk: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c_append(seed, head), rest)
 }
 
-/// Reads the snapshot of this number, whole.
+/// Reads and verifies the snapshot with this number.
 pub(crate) fn read(dir: &Dir, cluster: ClusterUuid, number: u32) -> Result<Snapshot, Unreadable> {
     let mut state = Vec::new();
     // Grows chunk by chunk: a damaged length cannot ask for too much memory.

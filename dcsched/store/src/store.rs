@@ -21,15 +21,15 @@ use std::thread::JoinHandle;
 /// Sizes and times of a store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Options {
-    /// Length at which the next segment is begun, in bytes.
+    /// A new segment is started once the current one has this length.
     pub segment_bytes: u64,
     /// Space kept for reserved records when the disk is full, in bytes.
     pub reserve_bytes: u64,
-    /// The most that waits for the disk in memory, in bytes of a segment; at least one record of the longest.
+    /// Limit on the framed bytes that wait in memory for the disk. Must hold the longest record.
     pub pending_bytes: u64,
-    /// Space is asked of the disk in multiples of this, in bytes.
+    /// Disk space is allocated in multiples of this.
     pub chunk_bytes: u64,
-    /// How often a full disk is asked again, in nanoseconds.
+    /// Interval at which allocation is retried on a full disk.
     pub retry_ns: u64,
     /// Whether the directory is marked while it is open, so that copies taken meanwhile are refused.
     pub marks: bool,
@@ -54,28 +54,28 @@ impl Options {
         self.reserve_bytes + self.pending_bytes + SEGMENT_HEADER_BYTES as u64
     }
 
-    /// Space of a new segment.
+    /// Space allocated for a new segment.
     pub(crate) fn first_bytes(&self) -> u64 {
         (self.ahead_bytes() + self.chunk_bytes).next_multiple_of(self.chunk_bytes.max(1))
     }
 }
 
-/// What was read from a directory when it was opened.
+/// The snapshot and records read when a state directory is opened.
 #[derive(Debug)]
 pub struct Recovered {
-    /// The state of the newest snapshot that is whole; empty before the first.
+    /// The state in the newest valid snapshot; empty before the first.
     pub state: Vec<u8>,
-    /// The record that the state stands for; 0 before the first.
+    /// The last record that the state covers; 0 before the first.
     pub state_seq: u64,
     /// XXH3-128 of the state.
     pub state_digest: u128,
     /// Every acknowledged record after that, in order; the store's own ([`TYPE_EPOCH`]) among them.
     pub records: Records,
-    /// This run's epoch, higher than any that was ever used; it is durable already. For a [`Replica`], the epoch of
-    /// the last record.
+    /// This run's epoch: already durable, and higher than any used before. For a [`StoreReplica`], the epoch of the
+    /// last record.
     pub epoch: u32,
     pub tail: Tail,
-    /// Notes for the operator: one line each.
+    /// Warnings for the operator, one line each.
     pub notes: Vec<String>,
 }
 
@@ -83,13 +83,13 @@ pub struct Recovered {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SnapshotDone {
     pub number: u32,
-    /// The record it stands for.
+    /// The last record that the snapshot covers.
     pub seq: u64,
     /// Older files that were removed.
     pub files_removed: usize,
 }
 
-/// What the disk has done.
+/// The progress of the store's background writes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Progress {
     /// The newest record that is durable: it and all before it may be acted on.
@@ -104,8 +104,7 @@ pub struct Progress {
     pub tail_bytes: u64,
 }
 
-/// An open state directory. If dropped without [`Store::close`], it still writes what was appended, if it
-/// can.
+/// An open state directory. If dropped without [`JournalStore::close`], it still tries to write what was appended.
 #[derive(Debug)]
 pub struct Store {
     dir: Dir,
@@ -124,12 +123,12 @@ impl Store {
     /// durable when this returns.
     ///
     /// # Errors
-    /// When another process has it, when acknowledged data is damaged or missing, or on an I/O error.
+    /// Fails if another process holds the lock, if acknowledged data is damaged or missing, or on an I/O error.
     pub fn open(path: &Path) -> Result<(Self, Recovered), StoreError> {
         Self::open_on(Arc::new(Linux), path, Options::default())
     }
 
-    /// As [`Store::open`], on a disk and with sizes of the caller's.
+    /// Like [`JournalStore::open`], with the given disk implementation and options.
     pub fn open_on(
         disk: Arc<dyn Disk>,
         path: &Path,
@@ -185,8 +184,8 @@ impl Store {
         self.epoch
     }
 
-    /// Appends a record and gives its number, without waiting for the disk. It is written at the next
-    /// [`Store::sync`], or earlier if much is waiting; nothing may act on it before it is durable.
+    /// Appends a record and returns its sequence number, without waiting for the disk. The record is written at the
+    /// next [`JournalStore::sync`], or earlier if much is waiting. Nothing may act on it before it is durable.
     ///
     /// # Errors
     /// [`AppendError`]; the record has no number and no trace then.
@@ -198,24 +197,24 @@ impl Store {
         self.queue.append(kind, payload, room)
     }
 
-    /// Starts making all appended records durable, together; returns at once. To be called once a turn of the
+    /// Starts making all appended records durable together, and returns at once. Call once per iteration of the event
     /// loop.
     pub fn sync(&mut self) {
         self.queue.sync();
     }
 
-    /// As [`Store::sync`], but the mirror is called even without records.
+    /// Like [`JournalStore::sync`], but the mirror is called even without records.
     pub fn beat(&mut self) {
         self.queue.beat();
     }
 
-    /// A descriptor that becomes readable when [`Store::progress`] has news.
+    /// A descriptor that becomes readable when [`JournalStore::progress`] has changed.
     #[must_use]
     pub fn ready_fd(&self) -> BorrowedFd<'_> {
         self.ready.as_fd()
     }
 
-    /// What the disk has done; makes the descriptor unreadable until there is more.
+    /// Returns the current progress, and resets the ready descriptor.
     pub fn progress(&mut self) -> Progress {
         let _ = self.ready.read();
         let done = self.snapshot_done.lock().unwrap_or_else(PoisonError::into_inner).take();
@@ -239,8 +238,8 @@ impl Store {
         self.queue.wait_durable(seq)
     }
 
-    /// Starts writing `state` as a snapshot that covers all records up to `at_seq`; the result comes by
-    /// [`Store::progress`]. Once it is durable, older files are removed but for one generation.
+    /// Starts writing `state` as a snapshot that covers all records up to `at_seq`. [`JournalStore::progress`] reports
+    /// the result. Once it is durable, all but one older generation of files is removed.
     pub fn snapshot(&mut self, state: impl Into<Pieces>, at_seq: u64) -> Result<(), SnapshotError> {
         let state = state.into();
         if self.snapshot.is_some() {

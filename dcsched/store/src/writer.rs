@@ -17,7 +17,6 @@ use std::path::PathBuf;
 /// Retries of a reservation that signals interrupt.
 const INTERRUPTED_MAX: u32 = 100;
 
-/// The current segment.
 #[derive(Debug)]
 struct Active {
     file: File,
@@ -92,7 +91,7 @@ impl Writer {
         })
     }
 
-    /// Why no new work should be taken: it would use the reserved space.
+    /// The allocation error, if the disk is full. New work should then be refused, since it would use the reserve.
     pub fn full(&self) -> Option<&FileError> {
         self.full.as_ref()
     }
@@ -121,7 +120,7 @@ impl Writer {
         let _ = self.dir.disk().set_len(segment.file.as_fd(), segment.durable_bytes);
     }
 
-    /// Makes a batch durable; gives back the number of its last record.
+    /// Makes a batch durable, and returns the sequence number of its last record.
     pub fn commit(&mut self, batch: &Batch) -> Result<u64, StoreError> {
         self.maybe_rotate()?;
         for (kind, payload) in batch.iter() {

@@ -24,7 +24,7 @@ pub struct Daemon {
     pub dir: PathBuf,
     pub child: Option<Child>,
     pub log: Arc<Mutex<Vec<String>>>,
-    /// A command to run it under, such as strace.
+    /// A command to run dcsched under, such as strace.
     pub under: Vec<String>,
     _tmp: Option<tempfile::TempDir>,
 }
@@ -67,12 +67,12 @@ impl Daemon {
         command
     }
 
-    /// Starts it; it listens when this returns.
+    /// Starts dcsched and waits until it listens.
     pub fn start(&mut self) {
         assert!(self.try_start(), "dcsched has not begun: {:?}", self.log());
     }
 
-    /// Starts it; false when it ends before it listens.
+    /// Starts dcsched. Returns false if it exits before it listens.
     pub fn try_start(&mut self) -> bool {
         let mut child = self.command().stdin(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
         let (tell, told) = std::sync::mpsc::channel();
@@ -99,7 +99,7 @@ impl Daemon {
         self.wait_logs(text, 1)
     }
 
-    /// Waits until the log has `count` lines with this text; gives the last of them.
+    /// Waits until the log has `count` lines with this text, and returns the last of them.
     pub fn wait_logs(&self, text: &str, count: usize) -> String {
         within(DEADLINE, || self.log().into_iter().filter(|line| line.contains(text)).nth(count - 1))
             .unwrap_or_else(|| panic!("no line with {text:?} in {:#?}", self.log()))
@@ -120,7 +120,7 @@ impl Daemon {
         }
     }
 
-    /// Waits for its end; gives its exit status.
+    /// Waits for dcsched to exit, and returns its exit status.
     pub fn wait(&mut self) -> Option<i32> {
         let mut child = self.child.take().unwrap();
         let status = within(DEADLINE, || child.try_wait().unwrap());
@@ -317,7 +317,7 @@ impl Client {
         self.answer()
     }
 
-    /// Submits, and gives the job's number.
+    /// Submits a job that must be accepted, and returns its id.
     pub fn submitted(&mut self, record: &JobRecord) -> u64 {
         match self.submit(record.uuid.0, record).unwrap() {
             ToClient::Accepted { id, uuid, .. } => {
@@ -489,7 +489,7 @@ impl Node {
         Ok(seq)
     }
 
-    /// An attempt starts and ends well.
+    /// Reports that an attempt has started and succeeded.
     pub fn run(&mut self, job: JobUuid, launch: &Launch) -> Result<u64, String> {
         let (subtask, attempt) = (launch.subtask, launch.attempt);
         self.report(job, &FromStarter::Started { subtask, attempt, pid: 1, from: None })?;

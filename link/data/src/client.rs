@@ -1,7 +1,8 @@
-//! Client side of a node's peer port, for commands: a job's streams on that node. Made for a caller with an
-//! event loop of its own; [`Stream::wait`] is for callers without one.
+//! Client for a job's streams at a node's peer port. Made for a caller with its own event loop;
+//! [`JobStreamClient::wait`] is for callers without one.
 //!
-//! After a lost connection the caller dials again and passes [`Stream::have`]: no output is lost or repeated.
+//! After a lost connection the caller dials again and passes [`JobStreamClient::consumed_until`], so that no output is
+//! lost or repeated.
 
 use crate::dial::{DialError, dial_for};
 use crate::relay::{Relay, Unreachable};
@@ -92,15 +93,15 @@ impl From<DialError> for StreamError {
 pub enum StreamEvent {
     /// Start of a starter's output: the first event, and repeated for each new starter.
     From(OutputAt),
-    /// A piece of output. Call [`Stream::taken`] once it is stored or written.
+    /// A piece of output. Call [`JobStreamClient::mark_consumed`] once it is stored or written.
     Output { frame: Output, at: OutputAt },
-    /// A rank wants input: answer with [`Stream::input`]. The same request may be repeated.
+    /// A rank wants input: answer with [`JobStreamClient::send_input`]. The same request may be repeated.
     WantInput(FromStarter),
-    /// The job has ended and the node has no more output of it: the answer to [`Stream::job_ended`].
+    /// The job has ended and the node has no more output. This answers [`JobStreamClient::job_ended`].
     Nothing,
     /// Another command has attached to the job and gets its output until it disconnects.
     Elsewhere,
-    /// Streams that were fetched to their end over other connections; precedes [`StreamEvent::Nothing`].
+    /// Streams that were fetched to their end over other connections. Precedes [`JobStreamEvent::Exhausted`].
     Fetched(Vec<StreamEnd>),
 }
 
@@ -132,12 +133,12 @@ impl Stream {
         self.is_up
     }
 
-    /// Whether the node's release sends [`StreamEvent::Fetched`].
+    /// Whether the node's version sends [`JobStreamEvent::Fetched`].
     pub fn lists_fetched(&mut self) -> bool {
         self.conn.session().theirs().is_some_and(|versions| versions.newest >= dc_model::VERSION_7)
     }
 
-    /// Tells the node that the job has ended everywhere: [`StreamEvent::Nothing`] follows once it has no more
+    /// Notifies the node that the job has ended everywhere. [`JobStreamEvent::Exhausted`] follows once it has no more
     /// output.
     pub fn job_ended(&mut self) -> Result<(), StreamError> {
         let is_news = !std::mem::replace(&mut self.job_ended, true);
@@ -164,17 +165,17 @@ impl Stream {
         (self.conn.as_fd(), flags)
     }
 
-    /// Latest time to call [`Stream::on_ready`], in ns of CLOCK_BOOTTIME.
+    /// Latest time to call [`JobStreamClient::on_ready`], in ns of CLOCK_BOOTTIME.
     #[must_use]
     pub fn deadline_ns(&self) -> u64 {
         let alive = self.said_ns.saturating_add(ALIVE_NS);
         self.conn.deadline_ns().map_or(alive, |at| at.min(alive))
     }
 
-    /// Handles readiness or a reached deadline. Then call [`Stream::next_event`] until it returns `None`.
+    /// Handles readiness or a reached deadline. Then call [`JobStreamClient::next_event`] until it returns `None`.
     ///
     /// # Errors
-    /// [`StreamError`]: events not yet taken are lost; the next connection repeats their output.
+    /// Events not yet taken are lost; the next connection repeats their output.
     pub fn on_ready(&mut self, flags: PollFlags) -> Result<(), StreamError> {
         let now = clock::boottime_ns();
         if flags.intersects(PollFlags::POLLOUT | PollFlags::POLLERR) {
@@ -237,8 +238,8 @@ impl Stream {
         }
     }
 
-    /// All output up to `at` is stored or written, so the node can drop it. The acknowledgement is sent after
-    /// `TELL_BYTES`, or when [`Stream::next_event`] has no more events.
+    /// Marks all output up to `at` as stored or written, so that the node can drop it. The acknowledgement is sent
+    /// after `ACK_INTERVAL_BYTES`, or when [`JobStreamClient::next_event`] has no more events.
     pub fn taken(&mut self, at: OutputAt) -> Result<(), StreamError> {
         self.have = Some(at);
         let told = self.told.filter(|told| told.starter_inc == at.starter_inc).map_or(0, |told| told.offset);

@@ -11,17 +11,18 @@ use nix::poll::{PollFd, PollFlags};
 use std::os::fd::AsFd;
 
 const PIECE_BYTES: usize = 64 << 10;
-/// What a piece takes in a queue beside its bytes.
+/// Queue overhead of a piece, besides its bytes.
 const OVERHEAD_BYTES: usize = 16;
 /// Each `Written` acknowledges this much.
 const STEP_BYTES: usize = 32 << 10;
-/// With one more piece it stays below half of a connection's queue.
+/// The flow-control window. With one more piece it stays below half of a connection's queue.
 const WINDOW_BYTES: usize = 384 << 10;
 
 pub struct Duplex {
     conn: Conn,
     is_dialler: bool,
-    /// Whether silence ends it. On one host the other side's end is seen at once, and it may be stopped for long.
+    /// Whether silence ends the stream. On one host the other side's exit is seen at once, and it may be suspended for
+    /// long.
     times_out: bool,
     unsent: Vec<u8>,
     sent_to: usize,
@@ -73,8 +74,8 @@ impl Duplex {
         Ok(())
     }
 
-    /// Queues `bytes` and leaves them empty, then sends what the window allows. Call it after [`Duplex::receive`], and
-    /// at least once a second.
+    /// Queues `bytes` and leaves them empty, then sends what the window allows. Call it after
+    /// [`DuplexByteStream::receive`], and at least once a second.
     pub fn send(&mut self, bytes: &mut Vec<u8>) -> Result<(), LineError> {
         if self.sent_to >= self.unsent.len() - self.sent_to {
             self.unsent.drain(..std::mem::take(&mut self.sent_to));

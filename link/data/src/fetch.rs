@@ -22,11 +22,9 @@ pub const CONNECTIONS_MAX: usize = 16;
 const BATCH_BYTES: u64 = 64 << 20;
 /// First and longest delay before a node is dialled again.
 const AGAIN: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(2)];
-/// Timeout for an answer, in ns.
 const ANSWER_NS: u64 = 60_000_000_000;
 const UP_NS: u64 = 10_000_000_000;
 
-/// A result to be fetched.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Wanted {
     /// The number of the node that has the result.
@@ -125,7 +123,7 @@ struct OfNode<'a> {
     answers: &'a Sender<Answer>,
 }
 
-/// Why a connection was given up.
+/// Why fetching over a connection stopped.
 enum Broken {
     Line(LineError),
     /// A local error: ends the whole fetch.

@@ -5,7 +5,7 @@
 //! - [`push`] for a file for many nodes, which forward it along a [`tree`].
 //! - [`pipe`] for the streams of a command that runs beside a job.
 //! - [`duplex`] for items and their answers.
-//! - [`dial`] connects, through a [`relay`] if necessary. [`mod@line`] carries blocking messages for both sides.
+//! - [`dial`] connects, through a [`relay`] if necessary. [`blocking`] carries blocking messages for both sides.
 
 pub mod client;
 pub mod clock;
@@ -24,9 +24,7 @@ use std::sync::Arc;
 
 /// Limit of the send queue of a connection, in bytes: bounds its memory.
 const OUTBOX_BYTES_MAX: usize = 1 << 20;
-/// Idle timeout of a connection, in ns.
 const IDLE_NS: u64 = 60_000_000_000;
-/// Keepalive interval, in ns.
 pub const ALIVE_NS: u64 = IDLE_NS / 3;
 
 /// Link settings for one side of a connection.

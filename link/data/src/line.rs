@@ -1,6 +1,6 @@
-//! Blocking messages over a connection that has a thread of its own: sending waits for room, receiving has a
-//! timeout, and both sides send keepalives. The link bounds the send queue, `AHEAD_MAX` the messages
-//! received ahead.
+//! Blocking messages over a connection that has a thread of its own: sending waits for queue space, receiving has a
+//! timeout, and both sides send keepalives. The session bounds the send queue, `READ_AHEAD_MAX` the messages received
+//! ahead.
 
 use crate::{ALIVE_NS, clock};
 use dc_link::{Conn, Event, LinkError, SendError};
@@ -171,8 +171,8 @@ impl<'a> Line<'a> {
         Ok(self.ahead.pop_front().map(|(kind, body)| M::read(kind, &body)).transpose()?)
     }
 
-    /// Does the connection's I/O after waiting for it or for one of `others`, at most for this time. Returns which
-    /// of those are ready. Call it when [`Line::try_hear`] has no more messages.
+    /// Waits at most `within_ns` for the connection or one of `others`, then does the connection's I/O. Returns which
+    /// of `others` are ready. Call it when [`BlockingConn::try_receive`] has no more messages.
     pub fn poll<const N: usize>(
         &mut self,
         others: [Awaited<'_>; N],
@@ -183,7 +183,7 @@ impl<'a> Line<'a> {
         self.pump(now.saturating_add(within_ns), others)
     }
 
-    /// What to wait for, while another line is polled.
+    /// The descriptor and events to wait for while another connection is polled.
     #[must_use]
     pub fn awaited(&self) -> Awaited<'_> {
         let mut flags = PollFlags::empty();
@@ -192,7 +192,7 @@ impl<'a> Line<'a> {
         Some((self.conn.as_fd(), flags))
     }
 
-    /// The newest version of the other side.
+    /// The newest protocol version of the other side.
     pub fn their_version(&mut self) -> u16 {
         self.conn.session().theirs().map_or(0, |theirs| theirs.newest)
     }

@@ -1,5 +1,5 @@
-//! The two ends of a stream that crosses a [`crate::line::Line`] one piece at a time. A piece is read only after
-//! the one before it was written at the other end, so a slow reader never blocks the connection.
+//! The two ends of a stream that crosses a [`crate::blocking::BlockingConn`] one piece at a time. A piece is read only
+//! after the previous one was written at the other end, so a slow reader never blocks the connection.
 
 use crate::line::Awaited;
 use nix::errno::Errno;
@@ -10,12 +10,12 @@ use std::os::fd::{AsFd, OwnedFd};
 
 const PIECE_BYTES: usize = 64 << 10;
 
-/// The end that is read; closed at its end of file.
+/// The end of a forwarded stream that is read. Closed at end of file.
 #[derive(Debug)]
 pub struct Source(pub Option<OwnedFd>);
 
 impl Source {
-    /// `is_free`: no piece is on its way.
+    /// The descriptor to wait for. `is_free` means that no piece is in flight.
     #[must_use]
     pub fn awaited(&self, is_free: bool) -> Awaited<'_> {
         self.0.as_ref().filter(|_| is_free).map(|fd| (fd.as_fd(), PollFlags::POLLIN))
@@ -36,7 +36,7 @@ impl Source {
     }
 }
 
-/// The end that is written.
+/// The end of a forwarded stream that is written.
 #[derive(Debug)]
 pub struct Sink {
     fd: Option<OwnedFd>,

@@ -19,7 +19,6 @@ const UP_NS: u64 = 5_000_000_000;
 pub struct Content {
     /// SHA-256 of the content.
     pub hash: [u8; 32],
-    /// Length in bytes.
     pub bytes: u64,
 }
 
@@ -56,8 +55,7 @@ pub fn content(path: &Path) -> Result<Content, FileError> {
     Ok(Content { hash: digest.finish(), bytes: file.len_bytes() })
 }
 
-/// Sends a file to all of these nodes; returns the nodes that failed, with reasons. `at` tells how to dial a
-/// node.
+/// Sends a file to all of these nodes, and returns those that failed, with reasons. `at` resolves how to dial a node.
 ///
 /// # Errors
 /// When the file cannot be read, or no node accepts it.

@@ -69,7 +69,8 @@ impl std::fmt::Debug for Relay {
 }
 
 impl Relay {
-    /// A relay at `HOST:PORT`. `told` is called once with that address, when the relay first reaches a node.
+    /// Creates a dialer for the relay at `HOST:PORT`. `on_first_use` is called once with that address, when the relay
+    /// first reaches a node.
     pub fn new(at: String, endpoint: Endpoint, told: impl Fn(&str) + Send + Sync + 'static) -> Self {
         let (first_until_ns, was_used) = (AtomicU64::new(0), AtomicBool::new(false));
         Self { at, endpoint, first_until_ns, was_used, told: Box::new(told) }

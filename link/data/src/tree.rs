@@ -58,7 +58,6 @@ impl Progress {
     }
 }
 
-/// A file being forwarded.
 #[derive(Clone, Debug)]
 pub struct Upload {
     pub hash: [u8; 32],
@@ -74,7 +73,7 @@ pub fn branches(below: &[NodeAddress]) -> Vec<Vec<NodeAddress>> {
     below.chunks(len).map(<[_]>::to_vec).collect()
 }
 
-/// Sends the file to a branch; returns the nodes that failed, with reasons. `at` tells how to dial a node.
+/// Sends the file to a branch, and returns the nodes that failed, with reasons. `at` resolves how to dial a node.
 pub fn give(
     upload: &Upload,
     at: impl Fn(&NodeAddress) -> Option<NodeAt>,

@@ -15,11 +15,11 @@ use std::time::{Duration, Instant};
 
 /// The pause before an address is dialled again.
 const PAUSE: Duration = Duration::from_millis(250);
-/// The same after a TLS handshake, which costs the other side more than a refusal.
+/// Retry delay after a TLS handshake, which costs the other side more than a refusal.
 const PAUSE_AFTER_TLS: Duration = Duration::from_secs(1);
-/// The same after an error that will not pass, which the other side logs.
+/// Retry delay after a permanent error, which the other side logs.
 const PAUSE_AFTER_ERROR: Duration = Duration::from_secs(5);
-/// With several schedulers connecting begins anew after this time, since TCP's own retries become rare.
+/// With several schedulers, connecting restarts after this time, since TCP's own retries become rare.
 const CONNECT_MAX: Duration = Duration::from_secs(3);
 
 type LookedUp = io::Result<Vec<SocketAddr>>;
@@ -29,7 +29,7 @@ enum State {
     Due(Instant),
     /// A thread resolves the name; it closes the other end of the socket when it is done.
     LookingUp(Receiver<LookedUp>, UnixStream),
-    /// With the deadline, as in the next state.
+    /// TCP is connecting. This state and the next hold their deadline.
     Connecting(TcpStream, Instant),
     Greeting(Box<Conn>, Instant),
     Over,
@@ -37,11 +37,11 @@ enum State {
 
 pub struct Attempt<'a> {
     pub place: &'a Place,
-    /// The most telling failure so far.
+    /// The most informative failure so far.
     pub failure: Option<Failure>,
     is_one_of_several: bool,
     state: State,
-    /// The addresses of its host, and how many of them were tried since the last pause.
+    /// The host's resolved addresses, and how many were tried since the last pause.
     addresses: Vec<SocketAddr>,
     tried: usize,
 }
@@ -89,7 +89,7 @@ impl<'a> Attempt<'a> {
         }
     }
 
-    /// Does what is due; gives the connection once the scheduler has greeted.
+    /// Advances the attempt. Returns the connection once the scheduler has greeted.
     pub fn turn(&mut self, search: &Search<'_>, tls: Option<&impl Tls>) -> Option<Conn> {
         let state = std::mem::replace(&mut self.state, State::Over);
         match self.next(state, search, tls) {
@@ -144,7 +144,7 @@ impl<'a> Attempt<'a> {
                 conn.on_tick(now_ns)?;
                 let (epoch, seen) = (conn.session().their_epoch(), search.epoch_min);
                 match conn.session().is_up() {
-                    // A scheduler of an older release tells no epoch.
+                    // A scheduler of an older release sends no epoch.
                     true if self.is_one_of_several && (1..seen).contains(&epoch) => {
                         conn.session().close("");
                         let _ = conn.on_writable(now_ns); // It is closed either way.

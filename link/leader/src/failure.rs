@@ -32,7 +32,7 @@ impl Failure {
         }
     }
 
-    /// How much it says about a cluster without a leader.
+    /// Ranks failures by how much they explain about a cluster without a leader.
     pub(crate) fn weight(&self) -> u8 {
         match self {
             Self::Link(LinkError::NotLeader { why: Away::NoQuorum, .. }) => 6,

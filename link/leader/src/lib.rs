@@ -29,7 +29,7 @@ pub const SILENCE: Duration = Duration::from_secs(2);
 
 /// The head start of a Unix socket, which needs no key.
 const HEAD_START: Duration = Duration::from_millis(50);
-/// The longest wait between two looks at [`Search::is_stopped`].
+/// The longest wait between two checks of [`LeaderSearch::is_stopped`].
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 /// The user that a system's daemons run as.
 const DAEMON_USER: &str = "dc";
@@ -41,7 +41,7 @@ pub fn now_ns() -> u64 {
     u64::try_from(ZERO.elapsed().as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// Begins a TLS session with these settings, at this time.
+/// Starts a TLS session with these settings, at this time.
 pub trait Tls: Fn(Settings, u64) -> Result<Session, LinkError> {}
 
 impl<T: Fn(Settings, u64) -> Result<Session, LinkError>> Tls for T {}
@@ -64,7 +64,7 @@ pub fn usual_policy() -> LocalPolicy {
     }
 }
 
-/// Where and how long to look.
+/// Where and how long to look for the leading scheduler.
 pub struct Search<'a> {
     pub places: &'a [Place],
     pub settings: Settings,
@@ -78,13 +78,13 @@ pub struct Search<'a> {
     pub patience: Duration,
     /// The address of a silent scheduler, which is left out.
     pub except: Option<&'a Place>,
-    /// One of several schedulers that greets with an older epoch does not count.
+    /// With several schedulers, one that greets with an epoch below this is ignored.
     pub epoch_min: u32,
     /// Ends the search early.
     pub is_stopped: &'a dyn Fn() -> bool,
 }
 
-/// A scheduler that has greeted. The connection's first event is still to be taken.
+/// A scheduler connection after the handshake. The caller must read its first event.
 pub struct Found {
     pub conn: Conn,
     pub place: Place,
@@ -93,9 +93,9 @@ pub struct Found {
 /// Why no scheduler was found.
 #[derive(Debug)]
 pub enum Missed<E> {
-    /// The last address of a single scheduler, or the most telling one of several.
+    /// The failure at the last address of a single scheduler, or the most informative one of several.
     At(Place, Failure),
-    /// This side cannot begin TLS. With the text of a scheduler of this host that does not lead, if one answered.
+    /// This side cannot start TLS. Includes the message of a local standby, if one answered.
     NoTls(E, Option<String>),
     Stopped,
 }
@@ -103,7 +103,7 @@ pub enum Missed<E> {
 impl<E: fmt::Display> fmt::Display for Missed<E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            // These name their socket.
+            // Local errors already name their socket.
             Self::At(_, Failure::Local(error)) => error.fmt(f),
             Self::At(place, failure) => write!(f, "{place}: {failure}"),
             Self::NoTls(error, None) => error.fmt(f),
@@ -114,7 +114,7 @@ impl<E: fmt::Display> fmt::Display for Missed<E> {
 }
 
 impl<'a> Search<'a> {
-    /// A command's search.
+    /// Creates a search with the defaults for commands.
     #[must_use]
     pub fn new(places: &'a [Place], settings: Settings) -> Self {
         Self {
@@ -177,7 +177,7 @@ impl<'a> Search<'a> {
     }
 }
 
-/// Whether it is the socket of a scheduler of this host that may lead soon.
+/// Whether the attempt is at the socket of a local scheduler that may lead soon.
 fn may_lead_here(attempt: &Attempt<'_>) -> bool {
     !attempt.is_tcp()
         && match &attempt.failure {
@@ -190,7 +190,7 @@ fn may_lead_here(attempt: &Attempt<'_>) -> bool {
 fn missed<E>(attempts: Vec<Attempt<'_>>, is_several: bool, no_tls: Option<E>) -> Missed<E> {
     let failures = attempts.into_iter().map(|it| (it.place, it.failure.unwrap_or(Failure::Silent)));
     let told = match is_several || no_tls.is_some() {
-        // The first of the most telling ones.
+        // The first of the most informative failures.
         true => failures.rev().max_by_key(|(_, failure)| failure.weight()),
         false => failures.into_iter().next_back(),
     };

@@ -9,15 +9,14 @@ use crate::names::{NAME_BYTES_MAX, Name, Role};
 use crate::peers::{Peer, Peers, PeersError, PeersFile};
 use thiserror::Error;
 
-/// The beginning of the name of a job's key.
 const OF_JOB: &str = "_job.";
 const SIGNED_HEAD: &[u8] = b"dc enrol 1\0";
 
 /// The most client keys that enrolment records for one user: one for each home directory.
 pub const KEYS_OF_USER_MAX: usize = 16;
 
-/// A public key, with its owner's proof that it belongs to a certain user. Without the proof a user could
-/// have another's key recorded as his own, and be given the jobs that are submitted with it.
+/// A public key, with its owner's proof that it belongs to a certain user. Without the proof, a user could enrol
+/// someone else's key and receive the jobs that are submitted with it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Claim {
     pub public: [u8; 32],
@@ -60,8 +59,8 @@ impl Claim {
         Ok(Fingerprint::of_spki(&spki(&self.public)))
     }
 
-    /// Records the key for the commands of a job on a node, in the place of an earlier one. Returns whether the file
-    /// was changed. The caller removes the key when the job has ended: see [`Peer::job`].
+    /// Records the key for the commands of a job on a node, replacing an earlier one. Returns whether the file was
+    /// changed. The caller removes the key when the job has ended: see [`TrustedPeer::job`].
     pub fn record_for_job(
         &self,
         user: &Name,
@@ -90,9 +89,9 @@ impl Claim {
         Ok(true)
     }
 
-    /// Records the key as this user's client key, unless it is recorded already. Returns whether the file was
-    /// changed. `knows`: the user's peers file names this cluster, so the key was recorded once, and a
-    /// missing line means that it was removed.
+    /// Records the key as this user's client key, unless it is recorded already. Returns whether the file was changed.
+    /// `knows_cluster`: the user's peers file names this cluster, so the key was recorded once, and a missing line
+    /// means that it was removed.
     pub fn record(
         &self,
         user: &Name,

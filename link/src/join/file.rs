@@ -25,7 +25,6 @@ const REMEMBERED_S: u64 = 24 * 3600;
 /// The most tokens that are kept.
 pub const TOKENS_MAX: usize = 10_000;
 
-/// The state of a token.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TokenState {
     Fresh,
@@ -89,7 +88,7 @@ pub enum TokensError {
 /// Why a joiner was refused, for the scheduler's log.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum JoinError {
-    /// The reason that the joiner is told.
+    /// The reason that is sent to the joiner.
     #[error("a join was refused: {0}")]
     Refused(JoinRefused),
     #[error(transparent)]
@@ -99,7 +98,7 @@ pub enum JoinError {
 }
 
 impl JoinError {
-    /// The reason to tell the joiner.
+    /// Returns the reason to send to the joiner.
     #[must_use]
     pub fn to_tell(&self) -> JoinRefused {
         match self {
@@ -123,7 +122,7 @@ impl TokensFile {
     /// that a crash interrupted: a taken token whose key has its line in `peers` becomes joined.
     ///
     /// # Errors
-    /// When it is not trustworthy, a line is malformed, or it belongs to another cluster.
+    /// Fails if the file is not trustworthy, has a malformed line, or belongs to another cluster.
     pub fn open(path: &Path, peers: &PeersFile) -> Result<Self, TokensError> {
         let this = Self { file: Guarded::at(path)?, cluster: peers.peers().cluster() };
         let lock = this.file.lock()?;
@@ -154,7 +153,7 @@ impl TokensFile {
     /// hosts must be trusted by hand.
     ///
     /// # Errors
-    /// When the role is another, there are too many tokens, or it cannot be recorded.
+    /// Fails for other roles, if there are too many tokens, or if the token cannot be recorded.
     pub fn try_make(
         &self,
         scheduler: Fingerprint,

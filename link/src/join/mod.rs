@@ -146,7 +146,7 @@ impl Joined {
     }
 }
 
-/// Why a join was refused, as the joiner is told. Without the token's secret this reveals nothing about the
+/// The reason for a refused join that is sent to the joiner. Without the token's secret it reveals nothing about the
 /// token.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[repr(u8)]

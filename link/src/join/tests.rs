@@ -120,7 +120,7 @@ fn the_word_of_a_cluster_is_no_token() {
     }
 }
 
-/// A member uses the cluster's public word to ask whether its key is trusted.
+/// A member uses the public cluster locator to ask whether its key is trusted.
 #[test]
 fn a_key_that_was_trusted_by_hand_is_told_so() {
     let mut s = Scheduler::new(1);
@@ -157,7 +157,7 @@ fn a_node_joins_once_and_is_a_peer_from_then_on() {
         assert_eq!(s.tokens.list().unwrap()[0].state, TokenState::Joined(node.fingerprint()));
         s.restart();
     }
-    // The key is a peer's by then: even with a token it is told so, and the scheduler gets no request.
+    // The key is a peer's by then: even with a token it gets that answer, and the scheduler gets no request.
     let mut again = Session::join(&node, copy(&token), name("n1"), settings(), 0, TODAY).unwrap();
     let mut b = s.session();
     pump(&mut again, &mut b).unwrap();

@@ -21,8 +21,8 @@ const WORD_HEAD: &str = "dcknow1";
 #[error("not a join token: it is one line that begins with `dcjoin1.`, copied whole")]
 pub struct BadToken;
 
-/// A join token. It names the scheduler's key, so that the joiner can verify the scheduler before it sends
-/// anything. `Debug` never shows the secret, only [`Token::reveal`] does.
+/// A join token. It names the scheduler's key, so that the joiner can verify the scheduler before it sends anything.
+/// `Debug` never shows the secret, only [`JoinToken::reveal`] does.
 pub struct Token {
     cluster: ClusterId,
     scheduler: Fingerprint,
@@ -34,7 +34,7 @@ impl Token {
         Ok(Self { cluster, scheduler, key: KeyPair::generate()? })
     }
 
-    /// Parses the output of [`Token::reveal`], without anything before or after it.
+    /// Parses the output of [`JoinToken::reveal`], without anything before or after it.
     pub fn parse(text: &str) -> Result<Self, BadToken> {
         let mut parts = text.split('.');
         let mut next = || parts.next().ok_or(BadToken);
@@ -62,7 +62,6 @@ impl Token {
         out
     }
 
-    /// The cluster that it is for.
     #[must_use]
     pub fn cluster(&self) -> ClusterId {
         self.cluster

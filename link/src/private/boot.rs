@@ -1,4 +1,5 @@
-//! The messages of a start. Each is one line of text, because it passes through srun, ssh or a batch script.
+//! The messages with which a private cluster's nodes start. Each is one line of text, because it passes through srun,
+//! ssh or a batch script.
 
 use dc_model::codec::{Format, Layout};
 use std::ffi::OsStr;
@@ -14,7 +15,7 @@ const LINE_BYTES_MAX: u64 = 64 << 20;
 /// The reason with which a node has itself drained after SIGTERM.
 pub const ENDING: &str = "it has received SIGTERM";
 
-/// All that a node needs to join its scheduler. It holds secret keys.
+/// Everything that a node needs to join its scheduler, including secret keys.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Boot {
     /// Names and addresses of the scheduler's host, to be tried in this order.
@@ -35,7 +36,7 @@ pub struct Seat {
     pub host: String,
     /// The node's name in the cluster.
     pub name: String,
-    /// The content of its key file.
+    /// The contents of the node's key file.
     pub key: String,
 }
 
@@ -48,7 +49,7 @@ pub enum Origin {
         cpu_mib: u64,
         /// The node of the batch script, if its loss is to requeue the job.
         batch_host: Option<String>,
-        /// Whether the scheduler is a lasting one, which has borrowed the node.
+        /// Whether the node is lent to a permanent scheduler, as a node on demand.
         is_lent: bool,
         /// [`digest_of_variable`] of the environment that srun was given.
         given: Vec<u64>,

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 const PREFIX: &str = "dc-";
 
-/// Removed when it is dropped.
+/// A private daemon's locked temporary directory. Removed when it is dropped.
 #[derive(Debug)]
 pub struct OwnDir {
     path: PathBuf,
@@ -16,7 +16,8 @@ pub struct OwnDir {
 }
 
 impl OwnDir {
-    /// A scheduler's, in which a socket can be made. TMPDIR comes last: it is often long, or on a network.
+    /// Creates a scheduler's directory, in which a socket can be made. TMPDIR is tried last: it is often long, or on a
+    /// network.
     ///
     /// # Errors
     /// One line, with the reason for each place.
@@ -30,7 +31,7 @@ impl OwnDir {
         })
     }
 
-    /// A node's, which also takes the files of its jobs. TMPDIR comes first.
+    /// Creates a node's directory, which also holds the files of its jobs. TMPDIR is tried first.
     ///
     /// # Errors
     /// One line, with the reason for each place.
@@ -56,7 +57,7 @@ impl OwnDir {
         let lock = File::open(&path).inspect_err(|_| drop(fs::remove_dir(&path)))?;
         let dir = Self { path, _lock: lock };
         dir._lock.lock()?;
-        // Written under the lock, so that `sweep` leaves a new directory alone.
+        // Written under the lock, so that `remove_stale` leaves a new directory alone.
         write_secret(&dir.path.join(mark()), "\n")?;
         Ok(dir)
     }
@@ -66,7 +67,7 @@ impl OwnDir {
         &self.path
     }
 
-    /// The directories of this user's daemons on this host whose tag begins so, killed ones included.
+    /// Lists the directories of this user's daemons on this host whose tag starts with `tag`, including killed ones.
     pub fn all(tag: &str) -> impl Iterator<Item = PathBuf> {
         let (uid, mark, prefix) = (nix::unistd::geteuid().as_raw(), mark(), format!("{PREFIX}{tag}"));
         let is_own = move |entry: &fs::DirEntry| {
@@ -105,7 +106,7 @@ fn places() -> Vec<PathBuf> {
     named.into_iter().chain(PLACES.map(PathBuf::from)).collect()
 }
 
-/// Names the host: on a shared file system the locks of other hosts may be invisible.
+/// The marker file names the host, since on a shared file system the locks of other hosts may be invisible.
 fn mark() -> String {
     format!("private-on-{}", super::host_name().replace('/', "_"))
 }

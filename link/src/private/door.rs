@@ -62,7 +62,7 @@ fn of_this_user(stream: UnixStream) -> io::Result<UnixStream> {
     }
 }
 
-/// Takes the name; `None` if a scheduler has it.
+/// Binds the allocation's abstract socket. Returns `None` if a scheduler already has it.
 pub fn open() -> io::Result<Option<UnixListener>> {
     match UnixListener::bind_addr(&address()?) {
         Err(error) if error.kind() == ErrorKind::AddrInUse => Ok(None),
@@ -77,7 +77,7 @@ pub fn request(stream: UnixStream) -> io::Result<(UnixStream, Request)> {
     Ok((stream, if byte[0] == Request::End as u8 { Request::End } else { Request::Use }))
 }
 
-/// A command that has gone needs no answer.
+/// Sends the reply. Errors are ignored: a command that has gone needs none.
 pub fn answer(mut stream: &UnixStream, answer: &Answer) {
     let _ = stream.write_all(&<Bytes as Layout<Answer>>::to_bytes(answer));
     let _ = stream.shutdown(Shutdown::Write);
@@ -109,7 +109,7 @@ pub fn enter() -> Result<(UnixStream, Ready), String> {
     Err("dcsched has ended without an answer".to_owned())
 }
 
-/// Returns when the name is taken: the scheduler has left this process's tree then.
+/// Starts dcsched. Returns once it has bound the socket and left this process's tree.
 fn start() -> Result<(), String> {
     let program = super::program("dcsched");
     let ended = Command::new(&program).args(["private", "keep"]).stdin(Stdio::null()).output();

@@ -1,7 +1,8 @@
 //! The start of a private cluster: a scheduler and nodes that last as long as a Slurm allocation or one dcrun.
 //!
-//! The scheduler starts `dcd ephemeral` on each host through an agent (srun, ssh, PBS) and sends it a [`Boot`].
-//! The node answers with a [`Report`] only if something is wrong: the scheduler sees it register otherwise.
+//! The scheduler starts `dcd ephemeral` on each host through an agent (srun, ssh, PBS) and sends it a
+//! [`NodeBootMessage`]. The node answers with a [`NodeBootReport`] only if something is wrong; otherwise the scheduler
+//! sees it register.
 
 mod boot;
 mod dir;

@@ -24,7 +24,7 @@ const HELLO: u8 = 1;
 /// Connect to this port of the loopback address.
 const OPEN: u8 = 2;
 const DATA: u8 = 3;
-/// So many bytes were delivered.
+/// Acknowledges this many delivered bytes.
 const DELIVERED: u8 = 4;
 /// No more data follows in this direction.
 const CLOSE: u8 = 5;
@@ -32,7 +32,7 @@ const CLOSE: u8 = 5;
 const PROBE: u8 = 6;
 const PROBED: u8 = 7;
 
-/// The first number of a side's connections; they rise by two.
+/// An end of the tunnel. The value is the first number of that side's connections, which rise by two.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Side {
     Scheduler = 0,
@@ -179,7 +179,7 @@ impl Tunnel {
         }
     }
 
-    /// Never writes: both sides would wait for each other when their pipes are full.
+    /// Handles a frame without writing: both sides would wait for each other when their pipes are full.
     fn on_frame(&self, kind: u8, number: u32, body: Vec<u8>) -> io::Result<()> {
         let this = self.clone();
         match (kind, &body[..]) {

@@ -57,7 +57,7 @@ pub enum LinkError {
     /// The other side is a scheduler that does not lead; its text is already escaped.
     #[error("{text}")]
     NotLeader { why: Away, text: String },
-    /// This side ended it on purpose.
+    /// This side ended the session on purpose.
     #[error("this side ended the connection")]
     Closed,
 }
@@ -112,7 +112,7 @@ pub enum SendError {
     /// Longer than the queue's capacity, or than any frame may be.
     #[error("a message of {bytes} bytes; the limit is {bytes_max}")]
     TooLong { bytes: usize, bytes_max: usize },
-    /// Its kind is reserved for the link, or the bytes are not exactly one frame.
+    /// The frame's kind is reserved for the session, or the bytes are not exactly one frame.
     #[error("not a frame that may be sent: {0}")]
     BadFrame(&'static str),
     /// The session is not up yet, or has ended.

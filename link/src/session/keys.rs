@@ -12,7 +12,7 @@ impl Session {
         let Some(Identity::Peer(peer)) = &self.identity else { return Ok(()) };
         let refused = match peers.check(peer.fingerprint, &[peer.role], today) {
             Ok(found) if found == peer => return Ok(()),
-            // Its name, owner or expiry has changed: it must reconnect to be treated accordingly.
+            // The peer's name, owner or expiry has changed: it must reconnect to be treated accordingly.
             Ok(_) => Refused::Unknown(peer.fingerprint),
             Err(refused) => refused,
         };

@@ -1,6 +1,6 @@
-//! One connection as a state machine without a socket, a clock or a thread: bytes and the time go in, events
-//! and bytes come out. No data of the other side is decoded before its identity is proved, and no frame
-//! before its kind, sender and length are checked.
+//! One connection as a state machine without a socket, a clock or a thread: bytes and the time go in, events and bytes
+//! come out. No data of the other side is decoded before it is authenticated, and no frame before its kind, sender and
+//! length are checked.
 
 mod error;
 mod keys;
@@ -31,7 +31,7 @@ use rustls::Connection;
 use std::io;
 use wire::Wire;
 
-/// The proved identity of the other side.
+/// The authenticated identity of the other side.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Identity {
     /// A member of the cluster, by its key.
@@ -43,7 +43,7 @@ pub enum Identity {
 }
 
 impl Identity {
-    /// The party as which the rules treat it.
+    /// The sender class under which the frame rules treat this identity.
     #[must_use]
     pub fn party(&self) -> Party {
         match self {
@@ -69,7 +69,7 @@ pub enum Event<'a> {
     Up(&'a Identity),
     /// A frame that the rules allow. Its body is unchecked: the decoder must reject trailing bytes.
     Frame { kind: u8, body: &'a [u8] },
-    /// The other side asks to join; answer with [`Session::answer_join`].
+    /// The other side asks to join; answer with [`LinkSession::answer_join`].
     Join(JoinRequest),
     /// This side has joined: connect again, as a peer.
     Joined(Joined),
@@ -79,11 +79,11 @@ pub enum Event<'a> {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum Stage {
-    /// The other side's identity is not proved yet.
+    /// The other side is not authenticated yet.
     Proving,
-    /// Its identity is proved; its greeting is awaited.
+    /// The other side is authenticated; its greeting is awaited.
     Greeting,
-    /// Up, but the caller has not been told yet.
+    /// The session is up, but the caller has not taken that event yet.
     Greeted,
     Up,
     /// A joiner has sent its request and waits for the answer.
@@ -120,7 +120,7 @@ pub struct Session {
     is_closed_there: bool,
     /// The other side's socket has reached its end.
     has_ended: bool,
-    /// The other side must still be told that its key is not accepted.
+    /// The notice that the other side's key is not accepted is still to be sent.
     says_refused: bool,
     now_ns: u64,
 }
@@ -164,8 +164,8 @@ impl Session {
     }
 
     /// The connecting side of a join: the scheduler must have the key that the token names. Ends in
-    /// [`Event::Joined`]. If the connection is lost before the answer, ask again: [`JoinRefused::KeyTaken`]
-    /// means that the request was granted.
+    /// [`LinkEvent::Joined`]. If the connection is lost before the answer, ask again: [`JoinRefusal::KeyTaken`] means
+    /// that the request was granted.
     pub fn join(
         endpoint: &Endpoint,
         token: Token,
@@ -220,7 +220,7 @@ impl Session {
         }
     }
 
-    /// The other side's identity; `None` before it is proved.
+    /// The other side's identity; `None` before it is authenticated.
     #[must_use]
     pub fn identity(&self) -> Option<&Identity> {
         self.identity.as_ref()
@@ -232,13 +232,13 @@ impl Session {
         self.theirs.map(|hello| hello.versions)
     }
 
-    /// The epoch in a scheduler's greeting; 0 if it has told none.
+    /// The epoch in a scheduler's greeting; 0 if it sent none.
     #[must_use]
     pub fn their_epoch(&self) -> u32 {
         self.theirs.map_or(0, |hello| hello.epoch)
     }
 
-    /// Makes a new session say that this scheduler does not lead, with this text, and nothing else.
+    /// Makes a new session send only that this scheduler does not lead, with this text.
     pub fn turn_away(&mut self, why: Away, text: &str) {
         self.outbox = Outbox::new(1 << 10);
         let hello = Hello { versions: self.settings.versions, epoch: 0, away: Some(why) };

@@ -1,4 +1,4 @@
-//! The link's own frames: greeting, joining, goodbye.
+//! The session's control frames: greeting, joining, goodbye.
 
 use super::{Away, LinkError};
 use crate::frames::{FrameError, Head, Party, cap};
@@ -38,7 +38,7 @@ pub(super) fn check(head: Head, party: Party, joins: bool) -> Result<(), FrameEr
     cap(head.kind, head.body_bytes, bytes_max)
 }
 
-/// What a side says in its greeting.
+/// The first frame of each side: its protocol versions and, for a scheduler, whether it leads.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Hello {
     pub versions: Versions,
@@ -58,7 +58,7 @@ impl Hello {
         }
     }
 
-    /// Later versions may append fields; the first release has no `oldest`.
+    /// Decodes a greeting. Later versions may append fields; the first release has no `oldest`.
     pub(super) fn read(body: &[u8], ours: Versions) -> Result<Self, LinkError> {
         let rest = body.strip_prefix(MAGIC).ok_or(LinkError::Hello)?;
         let (newest, rest) = rest.split_first_chunk::<2>().ok_or(LinkError::Hello)?;

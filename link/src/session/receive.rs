@@ -30,11 +30,11 @@ impl Session {
         }
     }
 
-    /// Reads available bytes, up to a limit; the results come from [`Session::next_event`]. Call it when the
-    /// socket is readable and [`Session::want_read`].
+    /// Reads available bytes, up to a limit; the results come from [`LinkSession::next_event`]. Call it when the socket
+    /// is readable and [`LinkSession::want_read`].
     ///
     /// # Errors
-    /// [`LinkError`]; then [`Session::on_writable`] once more, for the last words, and drop it.
+    /// After an error, call [`LinkSession::on_writable`] once more to send the last message, then drop the session.
     pub fn on_readable(&mut self, io: &mut dyn Read, now_ns: u64) -> Result<(), LinkError> {
         let mut piece = [0; READ_BYTES];
         let mut read_bytes = 0;
@@ -55,7 +55,7 @@ impl Session {
         Ok(())
     }
 
-    /// As [`Session::on_readable`], for bytes that the caller has read: all of them are consumed.
+    /// Like [`LinkSession::on_readable`], for bytes that the caller has read. All of them are consumed.
     pub fn on_bytes(&mut self, bytes: &[u8], now_ns: u64) -> Result<(), LinkError> {
         self.check_failed()?;
         self.now_ns = now_ns;
@@ -114,7 +114,7 @@ impl Session {
         if head.kind >= OWN_KINDS_FROM {
             own::check(head, party, self.joining.is_some())?;
         } else if let Identity::Joiner(key) = identity {
-            // It sent something else than a join request: it considers itself a member of the cluster.
+            // The joiner sent something other than a join request, so it considers itself a member of the cluster.
             return Err(Refused::Unknown(*key).into());
         } else {
             self.settings.rules.check(party, head.kind, head.body_bytes)?;
@@ -140,7 +140,7 @@ impl Session {
         let hello = Hello::read(self.inbox.take(head), self.settings.versions)?;
         self.theirs = Some(hello);
         if hello.away.is_some() {
-            // Its text follows.
+            // The standby's text follows.
             return self.on_greeting();
         }
         self.heard();

@@ -43,7 +43,7 @@ impl Session {
     /// Queues one frame that is already encoded with its length and kind, like dc-model's messages.
     ///
     /// # Errors
-    /// As [`Session::send`]; [`SendError::BadFrame`] when the bytes are not exactly one frame.
+    /// Like [`LinkSession::send`]; [`FrameSendError::BadFrame`] if the bytes are not exactly one frame.
     pub fn send_encoded(&mut self, frame: &[u8]) -> Result<(), SendError> {
         let wrong = SendError::BadFrame("its length field is wrong");
         let Some((len, rest)) = frame.split_first_chunk::<4>() else { return Err(wrong) };

@@ -1,4 +1,4 @@
-//! What the caller chooses for a session.
+//! The caller's settings for a session.
 
 use crate::frames::Rules;
 use dc_model::Versions;
@@ -22,7 +22,7 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// 5 s for the handshake, 60 s of silence, 4 MiB of queue.
+    /// Creates the defaults: 5 s for the handshake, 60 s of silence, and a 4 MiB send queue.
     #[must_use]
     pub fn new(versions: Versions, rules: Arc<Rules>) -> Self {
         Self {

@@ -3,7 +3,7 @@
 use super::{LinkError, Session, Stage};
 
 impl Session {
-    /// The latest time at which to call [`Session::on_tick`], in ns of the caller's axis.
+    /// The latest time at which to call [`LinkSession::on_tick`], in ns of the caller's clock.
     #[must_use]
     pub fn deadline_ns(&self) -> Option<u64> {
         if matches!(self.stage, Stage::Failed(_)) {

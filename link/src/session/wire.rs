@@ -19,7 +19,7 @@ pub(super) enum Wire {
 }
 
 impl Wire {
-    /// Whether the other side's identity is still to be proved.
+    /// Whether the TLS handshake is still running.
     pub(super) fn is_handshaking(&self) -> bool {
         matches!(self, Self::Tls { connection, .. } if connection.is_handshaking())
     }

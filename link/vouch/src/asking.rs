@@ -25,8 +25,8 @@ fn text(error: impl std::fmt::Display) -> String {
 }
 
 impl Asking {
-    /// The first answer to a question, which may be a refusal. With several schedulers the question is repeated until a
-    /// leader answers it, so it must be safe to repeat.
+    /// Returns the first reply to a request, which may be a refusal. With several schedulers the request is repeated
+    /// until a leader answers, so it must be idempotent.
     ///
     /// # Errors
     /// One line: why there is no answer.
@@ -34,7 +34,7 @@ impl Asking {
         self.ask_within(question, dc_leader::PATIENCE)
     }
 
-    /// As [`Asking::ask`], with another limit for the search of a leader.
+    /// Like [`OneShotSchedulerClient::request`], with another time limit for finding the leader.
     pub fn ask_within(&self, question: &FromClient, patience: Duration) -> Result<ToClient, String> {
         let began = Instant::now();
         loop {

@@ -1,6 +1,6 @@
-//! The service by which a login host or a node has its users' keys recorded by the scheduler, without tokens. A
-//! command connects to a Unix socket, so that the kernel names its user, and shows its key; the service passes both
-//! on over TLS, with the host's own key. After that the command talks to the scheduler directly. Each connection has
+//! The enrolment proxy, by which a login host or a node has its users' keys recorded by the scheduler, without tokens.
+//! A command connects to a Unix socket, so that the kernel identifies its user, and shows its key. The proxy forwards
+//! both over TLS, with the host's own key. After that the command talks to the scheduler directly. Each connection has
 //! a thread.
 
 mod asking;
@@ -23,12 +23,13 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use tracing::{debug, warn};
 
-/// Tells a job's commands the schedulers' addresses with commas between them and, after a blank, the path of the service's socket.
+/// Environment variable for a job's commands: the schedulers' addresses, separated by commas, then a blank and the path
+/// of the proxy's socket.
 pub const VOUCH_VARIABLE: &str = "DC_VOUCH";
 /// The most connections at once: each has a thread, for some seconds.
 const ALL_MAX: usize = 64;
 const OF_USER_MAX: usize = 4;
-/// Time for a command to ask and take its answer, without the scheduler's share, in ns.
+/// Time for a command to send its request and read the reply, not counting the scheduler's time.
 const ANSWER_NS: u64 = 5_000_000_000;
 /// A request is 200 bytes long.
 const BODY_BYTES_MAX: usize = 256;
@@ -57,7 +58,7 @@ impl Service {
         self.listener.path()
     }
 
-    /// Waits for a command and starts its thread. Also returns when `bell` is readable.
+    /// Waits for a command and starts its thread. Also returns when `wakeup` is readable.
     pub fn turn(&self, bell: Option<BorrowedFd<'_>>) -> Result<(), LocalError> {
         let fds = bell.into_iter().chain([self.listener.as_fd()]);
         // An interrupted wait is no error: whatever is ready is handled.
@@ -96,7 +97,7 @@ impl Service {
     }
 }
 
-/// A thread's slot, released when it ends, however it ends.
+/// Counts a handler thread against its user's limit until the thread ends, however it ends.
 struct Seat(Arc<Mutex<BTreeMap<u32, usize>>>, u32);
 
 impl Seat {
@@ -121,7 +122,7 @@ impl Drop for Seat {
     }
 }
 
-/// One command: its question, and the scheduler's answer.
+/// Serves one command: forwards its request and returns the scheduler's reply.
 fn serve(mut conn: Conn, who: Credentials, scheduler: &Asking) -> Result<(), String> {
     let text = |error: LinkError| error.to_string();
     let mut end_ns = now().saturating_add(ANSWER_NS);

@@ -23,7 +23,7 @@ fn seconds(s: u64) -> TimeSpec {
     TimeSpec { ms: s.saturating_mul(1000) }
 }
 
-/// `percent`: 0 is unknown.
+/// Evaluates the disk alarm. A `percent` of 0 means unknown.
 fn disk(limits: &dc_config::Alarms, percent: u8, what: &str) -> Option<Finding> {
     if percent == 0 {
         return Some(Finding::Unclear);
@@ -34,7 +34,7 @@ fn disk(limits: &dc_config::Alarms, percent: u8, what: &str) -> Option<Finding> 
     })
 }
 
-/// `ahead_ns`: `None` is unknown.
+/// Evaluates the clock alarm. `ahead_ns` is `None` if unknown.
 fn wrong_clock(ahead_ns: Option<i64>) -> Option<Finding> {
     let Some(ns) = ahead_ns else { return Some(Finding::Unclear) };
     Finding::of(ns.unsigned_abs(), TOLERANCE_NS / 2, TOLERANCE_NS + 1, || {
@@ -43,12 +43,12 @@ fn wrong_clock(ahead_ns: Option<i64>) -> Option<Finding> {
 }
 
 impl Daemon {
-    /// Providers' nodes come and go by design.
+    /// The nodes that no provider supplies. Providers' nodes come and go by design.
     pub(in crate::daemon) fn own_nodes(&self) -> impl Iterator<Item = NodeView<'_>> {
         self.core.nodes().filter(|node| !self.providers.supplies(node.name()))
     }
 
-    /// A node that was drained or is in maintenance may be switched off.
+    /// Whether a node is lost without being drained or in maintenance, when it may be switched off.
     pub(in crate::daemon) fn is_missed(&self, node: &NodeView<'_>) -> bool {
         node.state == NodeState::Lost
             && node.drained().is_none()

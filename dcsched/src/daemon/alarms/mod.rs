@@ -23,7 +23,7 @@ const CHECK_NS_MIN: u64 = 50_000_000;
 const CHECK_NS_MAX: u64 = 5_000_000_000;
 /// A summary with a longer list of subjects gives their number instead.
 const LIST_BYTES_MAX: usize = 200;
-/// The longest list of alarms, so that it fits into one message.
+/// Limit on the size of the alarm list, so that it fits into one message.
 const ANSWER_BYTES_MAX: usize = 14 << 20;
 
 #[derive(Default, Debug)]
@@ -38,11 +38,11 @@ pub struct Watch {
     running: Vec<Alarm>,
     pub runner: Runner,
     own_host: OnceCell<Sampler<HostFacts>>,
-    /// The start of this leader has raised its alarm, or needs none.
+    /// This leader's takeover has raised its alarm, or needs none.
     is_takeover_noted: bool,
 }
 
-/// One run of the command, for alarms of the same condition and phase.
+/// Builds one run of the alarm command, with its summary, for alarms of the same condition and phase.
 fn call(command: &str, cluster: &str, alarms: &[Alarm]) -> Option<(String, Call)> {
     let first = alarms.first()?;
     let (event, condition) =
@@ -82,7 +82,7 @@ impl Watch {
         }
     }
 
-    /// A reload may have changed the hold time.
+    /// Makes the next check due at once, since a reload may have changed the hold time.
     pub fn check_soon(&mut self) {
         self.check_due = 0;
     }
@@ -158,7 +158,7 @@ impl Daemon {
         self.alarms.running = alarms;
     }
 
-    /// The alarms that have begun and not ended, or why there is no such list.
+    /// Lists the active alarms, or returns why they cannot be listed.
     pub(super) fn alarm_rows(&self) -> Result<Vec<AlarmRow>, String> {
         self.settings
             .alarms

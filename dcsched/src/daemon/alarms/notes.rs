@@ -1,4 +1,4 @@
-//! The durable state of alarms, as notes and in a snapshot (docs/alarm-states.md).
+//! The durable state of alarms, in journal records and snapshots (docs/alarm-states.md).
 
 use dc_model::codec::{DecodeError, Layout, Reader, Writer};
 use dc_model::stored::Stored;
@@ -7,12 +7,12 @@ use dcsched_core::alarm::{Alarm, Alarms};
 pub const ALARM: u16 = 66;
 pub const BACKUP: u16 = 67;
 
-/// In seconds since 1970.
+/// The times from which a backup's age is computed, in seconds since 1970.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Backup {
     /// The last good backup on any member; 0: none is known.
     pub taken_s: u64,
-    /// When its age was first checked. Without a backup the age counts from here.
+    /// When the backup's age was first checked. Without a backup the age counts from here.
     pub watched_s: u64,
 }
 

@@ -1,4 +1,4 @@
-//! An agent: the process of srun, ssh or PBS that runs `dcd ephemeral` on other hosts.
+//! A launch agent: the srun, ssh or PBS process that runs `dcd ephemeral` on other hosts.
 
 use super::{Event, Events};
 use dc_link::private::{self, Ports, Report, Side, Tunnel, beside};
@@ -20,13 +20,13 @@ const LAST_LINE: Duration = Duration::from_millis(200);
 
 pub struct Agent {
     child: Child,
-    /// Its standard input and output.
+    /// The agent's stdin and stdout.
     pub tunnel: Tunnel,
     has_ended: Arc<AtomicBool>,
 }
 
-/// One line for a shell, which becomes the node: dcd at the path that it has here, else on PATH. The shell's
-/// arguments are passed on.
+/// Returns a shell line that executes dcd, from the same path as here or else from PATH. The shell's arguments are
+/// passed on.
 pub fn script() -> String {
     let dcd = private::program("dcd");
     let failed = Report {
@@ -43,7 +43,6 @@ pub fn script() -> String {
     )
 }
 
-/// Starts a process with no signal blocked.
 pub fn spawn(command: &mut Command) -> Result<Child, String> {
     let before = SigSet::empty().thread_swap_mask(SigmaskHow::SIG_SETMASK);
     let child = command.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn();
@@ -51,7 +50,7 @@ pub fn spawn(command: &mut Command) -> Result<Child, String> {
     child.map_err(|error| format!("cannot run {}: {error}", command.get_program().display()))
 }
 
-/// The lines of an agent's standard error that are not empty; long ones in parts.
+/// Reads the non-empty lines of an agent's stderr. Long lines are split.
 pub fn lines(stream: impl Read) -> impl Iterator<Item = String> {
     let mut stream = BufReader::new(stream);
     let next = move || {
@@ -63,7 +62,7 @@ pub fn lines(stream: impl Read) -> impl Iterator<Item = String> {
 }
 
 impl Agent {
-    /// Starts it; its events carry `index`. Its output is served as a tunnel if the command pipes it.
+    /// Starts an agent whose events carry `index`. Its stdout is served as a tunnel if the command pipes it.
     pub fn start(
         command: &mut Command,
         index: usize,
@@ -103,7 +102,7 @@ impl Agent {
         })?;
         let (pid, has_ended) = (Pid::from_raw(self.child.id() as i32), Arc::clone(&self.has_ended));
         beside("agent", move || {
-            // It is reaped by `kill` alone, so that its number stays its own.
+            // Only `kill` reaps the agent, so that its pid cannot be reused before then.
             let _ = waitid(Id::Pid(pid), WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT);
             let _ = read.recv_timeout(LAST_LINE);
             has_ended.store(true, Ordering::SeqCst);
@@ -111,7 +110,7 @@ impl Agent {
         })
     }
 
-    /// Writes to its standard input, without waiting for it to read.
+    /// Writes to the agent's stdin without blocking.
     pub fn send(&self, text: String) -> Result<(), String> {
         let tunnel = self.tunnel.clone();
         let sent = beside("agent", move || tunnel.write(text.as_bytes()));
@@ -122,7 +121,7 @@ impl Agent {
         self.has_ended.load(Ordering::SeqCst)
     }
 
-    /// Kills it; its end comes as an event.
+    /// Kills the agent without waiting. Its exit arrives as an event.
     pub fn abort(&mut self) {
         let _ = self.child.kill();
     }

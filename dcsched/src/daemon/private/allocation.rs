@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 const NODES_MAX: usize = 1 << 16;
 const SINGLE_STEPS_MAX: usize = 64;
 
-/// Beginnings of the names of variables with which srun would give each node a task's share, or a rank's place.
+/// Prefixes of the variables that would make srun give each node only one task's share, or a rank's placement.
 const OF_TASKS: [&str; 16] = [
     "SRUN_CPUS_PER_TASK",
     "SLURM_CPUS_PER_TASK",
@@ -31,14 +31,14 @@ const OF_TASKS: [&str; 16] = [
 ];
 const NOT_BY_NODE: [&str; 4] =
     ["SLURM_GPUS", "SLURM_GPUS_PER_TASK", "SLURM_GPUS_PER_SOCKET", "SLURM_NTASKS_PER_GPU"];
-/// Beginnings of the variables that would take srun's input or output elsewhere.
+/// Prefixes of the variables that would redirect srun's input or output.
 const OF_STREAMS: [&str; 6] =
     ["SLURM_STDINMODE", "SLURM_STDERRMODE", "SLURM_STDOUTMODE", "SRUN_INPUT", "SRUN_ERROR", "SRUN_OUTPUT"];
 
 /// Nodes that one srun serves: those of a job or of a heterogeneous job's component, or some of these.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Component {
-    /// Its number in a heterogeneous job.
+    /// The component's number in a heterogeneous job.
     group: Option<u32>,
     job: String,
     /// The nodes, each with its CPUs; 0: not known.
@@ -149,7 +149,8 @@ impl Component {
         })
     }
 
-    /// Parts whose nodes have equally many GPUs, if srun must name that number. Asks Slurm's controller then.
+    /// Splits the nodes into groups with equal GPU counts, if srun must be given that count. Queries Slurm's controller
+    /// in that case.
     pub fn by_gpus(self) -> Vec<Self> {
         let details = self.has_shared_gpus.then(|| ask("scontrol", &["--details", "show", "job", &self.job]));
         self.split(&details.unwrap_or_default())

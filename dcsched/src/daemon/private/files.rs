@@ -8,7 +8,7 @@ use std::error::Error;
 use std::fs::{self, File};
 use std::path::Path;
 
-/// Opens a scheduler in this directory that trusts these nodes; gives them their keys.
+/// Opens a scheduler in `dir` that trusts these nodes, and fills in their keys.
 pub fn open_in(
     dir: &Path,
     name: &str,

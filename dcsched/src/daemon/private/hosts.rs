@@ -21,19 +21,19 @@ use tempfile::TempDir;
 
 #[derive(Clone, Debug)]
 pub struct Host {
-    /// As the agent takes it: `n1` or `ada@n1`.
+    /// The host as passed to the agent: `n1` or `ada@n1`.
     pub name: String,
-    /// The most cores to use.
+    /// Maximum number of cores to use.
     pub slots: u32,
-    /// Its number for `pbsdsh -n`.
+    /// The host's number for `pbsdsh -n`.
     pub index: usize,
 }
 
 #[derive(Clone, Debug)]
 pub struct HostPlan {
-    /// The words that run a command on a host, before that host.
+    /// The command that runs a program on a host, up to the host's name.
     pub agent: String,
-    /// How many hosts must be there.
+    /// Minimum number of usable hosts.
     pub min: usize,
     pub hosts: Vec<Host>,
     /// Directories and programs that each host must have.
@@ -45,16 +45,16 @@ struct Lab<'a> {
     crew: Crew,
     ports: Ports,
     routes: BTreeMap<usize, Route>,
-    /// The messages of nodes that have no standard input.
+    /// Holds the boot messages for nodes that have no stdin.
     letters: Option<TempDir>,
-    /// Standard output and error, until the answer.
+    /// Stdout and stderr, until the reply is written.
     streams: Option<(File, File)>,
 }
 
 /// Serves until standard input ends. Returns whether enough hosts were there.
 ///
 /// # Errors
-/// What has failed before an answer was possible.
+/// Fails only on errors that occur before a reply is possible.
 pub fn serve_hosts(plan: &HostPlan) -> Result<bool, String> {
     let mut crew = Crew::new()?;
     crew.patience = Duration::from_secs(10);
@@ -208,7 +208,7 @@ impl Lab<'_> {
                     self.probe(private)?;
                 }
             }
-            // A node that has registered has told its own address again.
+            // A node that registers announces its own address again, which replaces the route.
             if private.daemon.peers_due.is_some() {
                 self.apply_routes(private);
             }
@@ -216,7 +216,7 @@ impl Lab<'_> {
         Ok(())
     }
 
-    /// Has the way to a node that has just registered tried, beside the loop.
+    /// Looks for a route to a newly registered node, in a background thread.
     fn route(&mut self, private: &mut Private, host: usize) -> Result<(), String> {
         let told = private.view(host).and_then(|view| private.daemon.facts.get(&view.id));
         let told = told.map(|facts| facts.address.clone()).unwrap_or_default();
@@ -239,7 +239,7 @@ impl Lab<'_> {
         }
     }
 
-    /// Names the hosts that cannot be used, and keeps jobs away from them.
+    /// Warns about unusable hosts and drains them. Fails if too few are left.
     fn count_hosts(&mut self, private: &mut Private) -> Result<(), String> {
         for host in 0..private.nodes.len() {
             let State::Failed(why) = private.nodes[host].state.clone() else { continue };

@@ -31,7 +31,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 struct Users {
     waiting: BTreeMap<u64, UnixStream>,
     served: BTreeSet<u64>,
-    /// They wait for this process to end.
+    /// Clients that wait for this process to exit.
     enders: Vec<UnixStream>,
 }
 
@@ -53,10 +53,10 @@ impl Users {
     }
 }
 
-/// Takes the allocation's name and goes on in the background, unless a scheduler has that name.
+/// Claims the allocation's socket name and continues in the background, unless another scheduler has it.
 ///
 /// # Errors
-/// What has failed before that. Later failures are told to the commands.
+/// Fails only on errors before the fork. Later failures are reported to the clients.
 pub fn keep() -> Result<(), String> {
     let allocated = allocation::components()?;
     let Some(listener) = door::open().map_err(|error| format!("cannot make a socket: {error}"))? else {
@@ -131,7 +131,7 @@ impl Private {
         crew.agents[agent].send(self.daemon.boot(seats.collect(), component.origin(false)).line())
     }
 
-    /// An error says why no node has started.
+    /// Serves the allocation until it ends or is idle. An error says why no node has started.
     fn serve_allocation(
         &mut self,
         crew: &mut Crew,
@@ -250,7 +250,8 @@ impl Private {
         self.turned > *used + IDLE_S * S
     }
 
-    /// Whether a node has received SIGTERM; it has stopped its ranks then. Has Slurm asked for the cause.
+    /// Whether a node has received SIGTERM, and so stopped its ranks. If so, asks Slurm for the cause in the
+    /// background.
     fn notice_sigterm(&mut self, events: &Events) -> bool {
         if self.daemon.core.nodes().all(|node| node.drained() != Some(ENDING)) {
             return false;

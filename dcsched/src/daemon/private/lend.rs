@@ -11,7 +11,7 @@ use std::process::{Command, Stdio};
 /// # Errors
 /// Why a node has failed.
 pub fn lend(prefix: &str) -> Result<(), String> {
-    // At SIGTERM this stays until the nodes have removed their files.
+    // Survive SIGTERM until the nodes have removed their files.
     SigSet::all().thread_block().map_err(|errno| errno.to_string())?;
     let mut boot = Boot::read(&mut io::stdin().lock())?;
     let Some(component) = allocation::components()?.into_iter().next() else { return Ok(()) };
@@ -28,7 +28,7 @@ pub fn lend(prefix: &str) -> Result<(), String> {
     let mut child = agent::spawn(shell.stdout(Stdio::null()))?;
     let (mut input, errors) = (child.stdin.take(), child.stderr.take());
     let _ = child.wait();
-    // An srun that does not read says why.
+    // If srun does not read its input, it prints the reason.
     let _ = input.as_mut().map(|input| input.write_all(boot.line().as_bytes()));
     let mut failure = None;
     for line in errors.into_iter().flat_map(agent::lines) {

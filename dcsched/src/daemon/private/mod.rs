@@ -1,7 +1,7 @@
 //! A private scheduler: it starts its own nodes, knows from its own state when they are there, and ends with them.
 //!
-//! `keep` is that of a Slurm allocation, `hosts` that of a host file or a PBS job, `lend` the batch job of a provider.
-//! `agent` runs srun, ssh or PBS's commands; `files` makes the directory and the keys.
+//! `slurm_scheduler` serves a Slurm allocation, `hosts` a host file or PBS job, and `provider_job` the batch job of a
+//! provider. `agent` runs srun, ssh or PBS's commands; `files` creates the directory and the keys.
 
 mod agent;
 mod allocation;
@@ -36,10 +36,10 @@ const S: u64 = 1_000_000_000;
 const PATIENCE_S: u64 = 60;
 /// How long commands may still use a scheduler that has lost all its nodes, or was told to end.
 const LAST_S: u64 = 30;
-/// The longest turn, after which deadlines and the nodes' states are looked at.
+/// Maximum wait in one loop iteration, after which deadlines and node states are checked.
 const TICK_NS: u64 = S / 4;
 
-/// What other threads tell the loop.
+/// An event sent to a private scheduler's loop by its helper threads.
 enum Event {
     /// A node's report, on the standard error of this agent.
     Reported(usize, Report),
@@ -70,12 +70,12 @@ impl Events {
     }
 }
 
-/// The agents and their events.
+/// The launch agents and their event queue.
 struct Crew {
     events: Events,
     inbox: Receiver<Event>,
     agents: Vec<Agent>,
-    /// How long agents may take to end; they wait for lost hosts much longer.
+    /// How long to wait for agents to exit. On their own they would wait much longer for lost hosts.
     patience: Duration,
 }
 
@@ -115,7 +115,7 @@ impl Crew {
 /// A node that the scheduler waits for.
 struct Wanted {
     seat: Seat,
-    /// The index of the agent that starts it.
+    /// Index of the agent that starts the node.
     agent: usize,
     state: State,
 }
@@ -123,7 +123,7 @@ struct Wanted {
 #[derive(Clone, PartialEq, Eq, Debug)]
 enum State {
     Starting,
-    /// It has registered, and the way to its peer port is being tried.
+    /// The node has registered, and the route to its peer port is being tested.
     Routing,
     Up,
     Failed(String),
@@ -134,7 +134,7 @@ impl Wanted {
         matches!(self.state, State::Starting | State::Routing)
     }
 
-    /// Keeps the first reason.
+    /// Marks the node as failed, unless it is up or has already failed.
     fn fail(&mut self, why: &str) {
         if self.is_awaited() {
             self.state = State::Failed(why.to_owned());
@@ -142,14 +142,14 @@ impl Wanted {
     }
 }
 
-/// The daemon, and the nodes that it has asked for.
+/// A daemon together with the nodes that it starts for itself.
 struct Private {
     daemon: Daemon,
     nodes: Vec<Wanted>,
     began: Tick,
     turned: Tick,
     ready: Vec<Ready>,
-    /// Since when no new command is served.
+    /// When the scheduler stopped serving new clients.
     ending: Option<Tick>,
     dir: OwnDir,
 }
@@ -161,7 +161,7 @@ impl Private {
         Ok(Self { daemon, nodes, began: now, turned: now, ready: Vec::new(), ending: None, dir })
     }
 
-    /// Sends what was decided since the last turn, takes a turn of the daemon's loop, and returns the events.
+    /// Sends pending messages, runs one iteration of the daemon's loop, and returns the helper threads' events.
     fn turn(&mut self, crew: &Crew) -> Result<Vec<Event>, Failed> {
         self.daemon.close_turn()?;
         let flow = self.daemon.wait_and_turn(&mut self.ready, &mut self.turned, TICK_NS)?;

@@ -1,11 +1,11 @@
-//! The ways to the peer ports of hosts that an agent has reached: directly where that works, else through the agent.
+//! Routes to the peer ports of hosts that an agent has reached: direct where that works, otherwise through the agent.
 
 use dc_config::HostPort;
 use dc_link::private::{Ports, Tunnel, own_hosts, reach};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::time::Duration;
 
-/// How long to try a port if there is no other way to it.
+/// How long to try a port if there is no tunnel to fall back on.
 const PATIENCE: Duration = Duration::from_secs(10);
 /// The most hosts that are asked to probe: a firewall is normally the same on all.
 const PROBERS_MAX: usize = 64;
@@ -19,7 +19,7 @@ pub struct Route {
     port: u16,
 }
 
-/// Finds the way to a node that is called `name` and has announced `told`. Blocks.
+/// Finds a route to the node `name`, which has announced the address `announced`. Blocks.
 pub fn find(name: &str, told: &str, tunnel: &Tunnel, ports: &Ports) -> Result<Route, String> {
     let told = HostPort::parse(told).map_err(|why| format!("its address is {why}"))?;
     let (mut hosts, port) = (vec![name.to_owned(), told.host], told.port);

@@ -6,7 +6,8 @@ use dc_link::private::door::Ready;
 use dc_model::resources::GPU;
 
 impl Private {
-    /// The answer to commands, once no node is awaited. `allocated` has the same nodes, in the same order.
+    /// Builds the reply to clients once no node is awaited, with warnings about missing resources. `allocated` has the
+    /// same nodes in the same order.
     ///
     /// # Errors
     /// Why no node runs.

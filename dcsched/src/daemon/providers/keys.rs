@@ -8,7 +8,7 @@ use dc_link::{Fingerprint, KeyPair, Name, Peer, Role};
 use tracing::warn;
 
 impl Daemon {
-    /// The batch script for so many nodes, and their keys.
+    /// Generates keys for `nodes` nodes. Returns the batch script and the keys' fingerprints.
     pub(super) fn script_with_keys(
         &self,
         index: usize,
@@ -58,7 +58,8 @@ impl Daemon {
         Ok(())
     }
 
-    /// A node without a scheduler ends by itself, even if its job could not be cancelled.
+    /// Revokes the keys of retired nodes. A node without a scheduler exits by itself, even if its job could not be
+    /// cancelled.
     pub(super) fn untrust_retired(&mut self) {
         let Some(tls) = &mut self.listeners.tls else { return };
         let peers = tls.peers.peers();

@@ -16,12 +16,12 @@ use std::thread::JoinHandle;
 use tracing::{info, warn};
 
 const TICK_NS: u64 = 1_000_000_000;
-/// The tick while a command runs.
+/// Poll interval while a Slurm command runs.
 const ANSWER_NS: u64 = 20_000_000;
 
 struct Source {
     config: dc_config::Provider,
-    /// The name of its Slurm jobs, by which they are found after a restart.
+    /// The name of the provider's Slurm jobs, by which they are found after a restart.
     job_name: String,
     core: Provider,
     is_tried: bool,
@@ -30,7 +30,7 @@ struct Source {
 enum Answer {
     Listed(Result<slurm::List, String>),
     Tried(usize, Result<(), String>),
-    /// With the keys of the job's nodes.
+    /// The provider's index, the Slurm job id, and the keys of the job's nodes.
     Submitted(usize, Result<u64, String>, Vec<Fingerprint>),
     Cancelled(Result<(), String>),
 }
@@ -125,7 +125,7 @@ impl Daemon {
         Ok(())
     }
 
-    /// Tells providers what their nodes do, and the core when these end.
+    /// Passes the nodes' usage to their providers, and the nodes' end times to the core.
     pub(super) fn note_provided_nodes(&mut self, now: Tick) {
         if self.providers.sources.is_empty() {
             return;
@@ -185,7 +185,7 @@ impl Daemon {
         }
     }
 
-    /// Starts at most one command.
+    /// Lets each provider decide, and starts at most one Slurm command.
     fn decide_for_providers(&mut self, now: Tick) {
         let mut demands = self.core.demands(now);
         for index in 0..self.providers.sources.len() {
@@ -216,7 +216,8 @@ impl Daemon {
         }
     }
 
-    /// Drains the nodes of loans that are over and takes their keys; forgets them when their leases have ended.
+    /// Drains the nodes whose Slurm jobs are over and revokes their keys. Forgets the nodes once their leases have
+    /// ended.
     fn retire_nodes(&mut self) -> Result<(), Failed> {
         let over = self.core.nodes().filter(|node| self.providers.is_over(node.name()));
         for (node, state) in over.map(|node| (node.id, node.state)).collect::<Vec<(NodeId, NodeState)>>() {

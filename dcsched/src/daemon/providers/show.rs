@@ -38,7 +38,7 @@ impl Providers {
         self.of_node(node).and_then(|(_, id, loan)| Some(of_loan(id, loan?)))
     }
 
-    /// A provider, by its name or that of one of its nodes.
+    /// Describes a provider, found by its name or that of one of its nodes.
     pub fn explain(&self, what: &str) -> Option<String> {
         let named = |name: &str| self.sources.iter().find(|source| source.config.name == name);
         let source =
@@ -76,7 +76,7 @@ impl Daemon {
         rows
     }
 
-    /// What each provider does for a job that lacks cores.
+    /// Explains what each provider does for a job that lacks cores.
     pub(in crate::daemon) fn explain_demand(&self, job: JobId) -> String {
         let Some(demand) = self.core.demand(clock::now(), job) else { return String::new() };
         let lines = self.providers.sources.iter().map(|source| match source.core.rules.fit(&demand) {

@@ -1,4 +1,4 @@
-//! Slurm's commands, and their answers. Each call blocks.
+//! Runs Slurm's commands and parses their output. Each call blocks.
 
 use dc_model::timespec::left_of_squeue;
 use dcsched_core::provider::{Listed, Phase};
@@ -13,7 +13,7 @@ pub type List = BTreeMap<String, BTreeMap<u64, Listed>>;
 /// The command's output; an error is one line.
 fn run(program: &str, args: &[String], input: &str) -> Result<String, String> {
     let mut command = dc_command::slurm::command(program);
-    // They would hide jobs, which then count as ended.
+    // Filter variables would hide jobs, which would then count as ended.
     let filters = std::env::vars_os().map(|(name, _)| name);
     for name in
         filters.filter(|name| ["SQUEUE_", "SCANCEL_"].iter().any(|it| name.to_string_lossy().starts_with(it)))
@@ -59,7 +59,7 @@ pub fn script(program: &Path, provider: &str, input: &str) -> String {
     format!("#!/bin/sh\nexec {program} private lend \"{provider}-j$SLURM_JOB_ID-\" <<'NODES'\n{input}NODES\n")
 }
 
-/// Provider and job of a node that [`script`] has named.
+/// Extracts the provider and Slurm job id from a node name made by [`batch_script`].
 pub fn loan_of(node: &str) -> Option<(&str, u64)> {
     let (provider, rest) = node.rsplit_once("-j")?;
     let (job, index) = rest.split_once('-')?;

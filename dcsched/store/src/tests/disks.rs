@@ -8,8 +8,8 @@ use std::os::fd::BorrowedFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// One run of a scheduler; gives the last record reported as durable, the epoch if it had begun, and the
-/// error.
+/// Simulates one run of a scheduler. Returns the last record reported as durable, the epoch if the store opened, and
+/// the error.
 fn life(disk: Arc<dyn Disk>, dir: &Path) -> (u64, Option<u32>, Option<StoreError>) {
     let (mut store, recovered) = match Store::open_on(disk, dir, small()) {
         Ok(opened) => opened,
@@ -211,7 +211,7 @@ fn more_than_may_wait_is_refused_for_the_moment_only() {
     assert_eq!(read_dir(&dir).before.seq, taken);
 }
 
-/// A real file system of a few hundred KiB; needs the right to make one.
+/// Uses a tmpfs of a few hundred KiB, so it needs the right to mount.
 #[test]
 fn a_real_full_file_system() {
     let tmp = dir_in_memory();

@@ -38,7 +38,7 @@ pub(super) fn payload(seq: u64) -> Vec<u8> {
     bytes
 }
 
-/// What the state is after record `seq`.
+/// The expected state after record `seq`.
 pub(super) fn state(seq: u64) -> Vec<u8> {
     format!("all up to {seq}; ").repeat(20).into_bytes()
 }
@@ -78,8 +78,8 @@ pub(super) fn read_dir(path: &Path) -> Found {
     read::read(&dir, cluster)
 }
 
-/// Checks what was read against what was written: a state and an unbroken sequence of records after it. Gives
-/// the last.
+/// Checks that a scan has the expected state and an unbroken sequence of records after it. Returns the last sequence
+/// number.
 pub(super) fn check_found(found: &Found, what: &str) -> u64 {
     let stands = found.snapshot.as_ref().unwrap();
     if stands.stands.seq > 0 {

@@ -38,7 +38,7 @@ pub(super) enum Event {
     Remove {
         name: String,
     },
-    /// The caller was told that this record is durable.
+    /// This record was reported to the caller as durable.
     Told {
         seq: u64,
         epoch: u32,
@@ -68,7 +68,7 @@ fn text(name: &OsStr) -> String {
     name.to_str().unwrap().to_owned()
 }
 
-// Changes are recorded before the call, since they may reach the disk at any time; promises after it.
+// Changes are recorded before the call, since they may reach the disk at any time; syncs after it.
 impl Disk for ModelDisk {
     fn create(&self, dir: BorrowedFd<'_>, name: &OsStr, mode: u32) -> nix::Result<OwnedFd> {
         let fd = Linux.create(dir, name, mode)?;

@@ -10,7 +10,7 @@ use dc_spool::journal::Before;
 const PAGE: &str = include_str!("../../../../docs/journal-format.md");
 const CLUSTER: ClusterUuid = ClusterUuid(*b"0123456789abcdef");
 
-/// The bytes of the drawing called `name`.
+/// The bytes of the hex dump called `name` in the documentation.
 fn drawn(name: &str) -> Vec<u8> {
     let marker = format!("<!-- {name} bytes, held to the code by a test -->");
     let (_, after) = PAGE.split_once(&marker).unwrap_or_else(|| panic!("the page draws no {name}"));

@@ -78,7 +78,7 @@ fn a_member_does_not_run_alone() {
     assert_eq!(Store::open(&dir).unwrap().0.epoch(), 10);
 }
 
-/// Tells the number of records of each commit, and waits for its result.
+/// A mirror that reports the number of records in each commit, and waits for the test to supply the result.
 struct Scripted(Sender<usize>, Receiver<Result<(), String>>);
 
 impl Mirror for Scripted {
