@@ -1,0 +1,7 @@
+//! Job accounting. The [`ledger`] adds up usage from the scheduler's journal and keeps each ended job until it is
+//! written to the [`database`]. See docs/books.md.
+
+pub mod backup;
+pub mod database;
+pub mod ledger;
+pub mod note;
