@@ -1,5 +1,5 @@
-//! Identifies the caller and the job's user, by the system's accounts alone. Groups are looked up here,
-//! before any right is given up, and never taken from a request.
+//! Identifies the caller and the job's user, from the system's accounts alone. Groups are looked up here, before
+//! privileges are dropped, and never taken from a request.
 
 use crate::config::{Config, Who};
 use crate::stage::{Refused, Stage};
@@ -12,7 +12,7 @@ const NOBODY: [u32; 3] = [65534, 65535, u32::MAX];
 
 #[derive(Clone, Debug)]
 pub struct Account {
-    /// Not 0, not below the configured minimum, not the caller's.
+    /// The user ID: not 0, not below the configured minimum, and not the caller's.
     pub uid: Uid,
     /// The primary group, not 0.
     pub gid: Gid,
@@ -23,10 +23,10 @@ pub struct Account {
     pub shell: PathBuf,
 }
 
-/// Checks that `uid` is the configured caller's; returns it.
+/// Checks that `uid` is the configured caller, and returns it.
 ///
 /// # Errors
-/// When it is another user's, or the configured caller is unknown.
+/// When `uid` is another user, or the configured caller is unknown.
 pub fn check_caller(config: &Config, uid: Uid) -> Result<u32, Refused> {
     let allowed = caller(config)?;
     if uid.as_raw() != allowed {
@@ -49,7 +49,7 @@ pub fn caller(config: &Config) -> Result<u32, Refused> {
 /// The account of a user id, if it may run jobs.
 ///
 /// # Errors
-/// When it may not, when it does not exist, or when the lookup fails.
+/// When the user may not run jobs or does not exist, or when the lookup fails.
 pub fn find(config: &Config, uid: u32, caller: u32) -> Result<Account, Refused> {
     let refuse = |why: &str| Err(Refused::rule(Stage::Account, format!("user {uid} {why}")));
     if uid == 0 || uid < config.uid_min {

@@ -31,17 +31,17 @@ pub enum Told {
         stage: Stage,
         /// The system's error, or 0.
         errno: i32,
-        /// A line for people: printable ASCII.
+        /// A message for people, in printable ASCII.
         text: String,
     },
-    /// It ended without a valid reply: it was killed, or is of another version.
+    /// dc-exec ended without a valid reply: it was killed, or is of another version.
     Nothing,
 }
 
 /// A running dc-exec: a child of the caller, which must reap it.
 #[derive(Debug)]
 pub struct Asked {
-    /// Its process; after a start, the starter's.
+    /// The pid of dc-exec; after a start, that of the starter.
     pub pid: Pid,
     socket: OwnedFd,
     told: Vec<u8>,
@@ -49,8 +49,8 @@ pub struct Asked {
 }
 
 impl Asked {
-    /// Runs `words`, the last of which is the request's verb, with only these variables, and of the caller's
-    /// descriptors only standard error and a pidfd.
+    /// Runs `args`, the last of which is the request's verb, with only these variables. Of the caller's descriptors it
+    /// gets only standard error and a pidfd.
     pub fn spawn(
         words: &[CString],
         variables: &[CString],
@@ -85,13 +85,13 @@ impl Asked {
         Ok(Self { pid, socket, told: Vec::new(), handed: None })
     }
 
-    /// Readable when there is more for [`Asked::wait`].
+    /// A descriptor that is readable when there is more for [`DcExecCall::wait`].
     #[must_use]
     pub fn as_fd(&self) -> BorrowedFd<'_> {
         self.socket.as_fd()
     }
 
-    /// Waits for its final reply.
+    /// Waits for dc-exec's final reply.
     pub fn wait(mut self) -> nix::Result<Told> {
         let mut bytes = [0; 2 * REPLY_BYTES];
         loop {

@@ -60,7 +60,8 @@ pub fn close_from(first: u32, at_exec: bool) -> nix::Result<()> {
     }
 }
 
-/// Fails unless the kernel itself lists the descriptors: no limit on their numbers can be trusted.
+/// The fallback for close_range, by /proc/self/fd. Fails unless the kernel itself lists the descriptors: no limit on
+/// their numbers can be trusted.
 fn close_listed(first: u32, at_exec: bool) -> nix::Result<()> {
     let mut listing = Dir::open("/proc/self/fd", OFlag::O_RDONLY | OFlag::O_CLOEXEC, Mode::empty())?;
     if fstatfs(&listing)?.filesystem_type() != PROC_SUPER_MAGIC {
@@ -91,9 +92,10 @@ pub(crate) enum Bpf {
     Query = 16,
 }
 
-/// `fields` is the beginning of `union bpf_attr`. Addresses in it must be of memory that outlives the call.
+/// Calls bpf(2). `fields` is the start of `union bpf_attr`; addresses in it must point to memory that outlives the
+/// call.
 pub(crate) fn bpf(command: Bpf, fields: &mut [u32]) -> nix::Result<c_long> {
-    // The kernel writes answers to later fields too, whatever size it is told.
+    // The kernel also writes results to later fields, whatever size it is passed.
     let mut whole = [0_u32; 32];
     whole[..fields.len()].copy_from_slice(fields);
     // SAFETY: the kernel accesses this array, and what devices.rs, the only caller, has put addresses of into it.

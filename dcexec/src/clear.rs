@@ -42,7 +42,7 @@ struct Sweep<'a> {
 }
 
 impl Sweep<'_> {
-    /// Empties one directory as far as possible; returns how many entries it met.
+    /// Empties one directory as far as possible; returns how many entries it found.
     fn empty(&mut self, directory: BorrowedFd<'_>, depth: usize) -> nix::Result<u64> {
         // A new descriptor: a listing continues where the last one on the same descriptor ended.
         let mut listing = Dir::openat(directory, ".", OFlag::O_RDONLY | OFlag::O_CLOEXEC, Mode::empty())?;

@@ -29,7 +29,7 @@ impl Request {
     }
 }
 
-/// Bytes that are no reply of this version.
+/// The bytes are not a valid reply of this version.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReplyError;
 

@@ -1,5 +1,5 @@
-//! The configuration, /etc/dc/exec.conf: lines `key = value`. This parser only turns bytes into values.
-//! Nothing is guessed: an unknown, repeated or missing key refuses everything.
+//! The configuration, /etc/dc/exec.conf: lines of `key = value`. This parser only turns bytes into values. Nothing is
+//! guessed: an unknown, repeated or missing key rejects the whole file.
 
 use nix::sys::resource::Resource;
 use std::fmt;
@@ -40,20 +40,20 @@ pub struct Config {
     pub deny_users: Vec<Who>,
     /// Members of these groups may not run jobs.
     pub deny_groups: Vec<Who>,
-    /// Whether jobs can never gain rights by setuid programs.
+    /// Whether jobs are barred from gaining privileges through setuid programs.
     pub no_new_privs: bool,
     /// Where each job gets a control group (version 2).
     pub cgroup: Option<PathBuf>,
-    /// The same in hierarchies of version 1.
+    /// Where each job gets a control group in hierarchies of version 1.
     pub cgroups_v1: Vec<PathBuf>,
     /// Resource limits, set before root's rights are dropped.
     pub limits: Vec<Limit>,
 }
 
-/// What is wrong, and where.
+/// An error in exec.conf, with its line.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ConfigError {
-    /// From 1; 0 is the file as a whole.
+    /// The line number, from 1; 0 means the file as a whole.
     pub line: usize,
     pub why: String,
 }
@@ -97,7 +97,7 @@ const LIMITS: [(&str, Resource); 10] = [
 ];
 
 impl Config {
-    /// Reads the file's bytes.
+    /// Parses the content of exec.conf.
     pub fn parse(bytes: &[u8]) -> Result<Self, ConfigError> {
         let whole = |why: &str| ConfigError { line: 0, why: why.to_owned() };
         if bytes.len() > CONFIG_BYTES_MAX {

@@ -1,4 +1,4 @@
-//! The configuration: what it says, and that anything else is refused.
+//! Tests that valid configurations are parsed, and all others rejected.
 
 use super::*;
 

@@ -16,7 +16,7 @@ const ATTACH_CGROUP_DEVICE: u32 = 6;
 /// With this flag the programs of all enclosing groups apply too, and only root can detach one.
 const ALLOW_MULTI: u32 = 2;
 const DEVICE_CHAR: i32 = 2;
-/// The most programs of one kind that a group can have.
+/// The maximum number of BPF programs of one type on a cgroup.
 const PROGRAMS_MAX: usize = 64;
 
 /// A character device, and whether a job may open it.
@@ -28,7 +28,7 @@ pub struct Access {
 }
 
 impl Access {
-    /// A list as a request has it: `+195:0-195:1`.
+    /// Formats a list as in a request: `+195:0-195:1`.
     #[must_use]
     pub fn text(list: &[Self]) -> String {
         list.iter()
@@ -36,7 +36,7 @@ impl Access {
             .collect()
     }
 
-    /// Reads exactly what [`Access::text`] writes for a list that is not empty.
+    /// Parses exactly what [`DeviceAccess::format_list`] writes for a non-empty list.
     #[must_use]
     pub fn parse(text: &str) -> Option<Vec<Self>> {
         let one = |(sign, numbers): (&str, &str)| {
@@ -48,7 +48,7 @@ impl Access {
     }
 }
 
-/// Sets a job's access to the request's devices. Without a configured group that can do so, nothing is done.
+/// Sets a job's access to the request's devices. Does nothing without a configured cgroup that supports it.
 pub fn restrict(config: &Config, request: &Request, caller: u32) -> Result<(), Refused> {
     let list = Access::parse(&request.name).unwrap_or_default();
     for groups in Groups::open(config, caller)? {
@@ -65,7 +65,7 @@ pub fn restrict(config: &Config, request: &Request, caller: u32) -> Result<(), R
     Ok(())
 }
 
-/// For version 1, where only one hierarchy has these files.
+/// Writes a device rule for cgroup v1, where only one hierarchy has these files.
 fn write_rule(group: BorrowedFd<'_>, Access { is_allowed, major, minor }: Access) -> nix::Result<()> {
     match beneath(group, if is_allowed { "devices.allow" } else { "devices.deny" }, OFlag::O_WRONLY) {
         Err(Errno::ENOENT) => Ok(()),
@@ -85,7 +85,7 @@ pub fn deny_devices(group: BorrowedFd<'_>, denied: &[(u32, u32)]) -> nix::Result
         Bpf::Load,
         &mut [PROG_TYPE_CGROUP_DEVICE, code.len() as u32, low, high, license_low, license_high],
     )?;
-    // The new program comes before the old ones go: there is no moment without a restriction.
+    // The new program is attached before the old ones are detached, so there is no moment without a restriction.
     bpf(Bpf::Attach, &mut [group, new.as_raw_fd() as u32, ATTACH_CGROUP_DEVICE, ALLOW_MULTI])?;
     for id in ids.into_iter().take(query[6] as usize) {
         let old = bpf_fd(Bpf::FdById, &mut [id])?;

@@ -14,7 +14,7 @@ use nix::sys::stat::{FileStat, Mode, fchmod, fstat, mkdirat};
 use nix::unistd::{fchown, fsync};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
-/// Tries to open a name while other processes rename things.
+/// How often an open is tried while other processes rename files.
 const TRIES_MAX: u32 = 100;
 
 /// The directory of all jobs, opened.
@@ -43,17 +43,17 @@ impl Jobs {
         }
     }
 
-    /// Like [`Jobs::find`], but creates a missing directory.
+    /// Like [`JobsRootDir::find`], but creates a missing directory.
     ///
     /// # Errors
-    /// When it cannot be created, or the name is taken by something else.
+    /// When the directory cannot be created, or the name is taken by something else.
     pub fn find_or_make(&self, request: &Request, user: &Account) -> Result<OwnedFd, Refused> {
         if let Some(found) = self.find(request, user)? {
             return Ok(found);
         }
         let say = |what: &str| Refused::by(Stage::Directory, format!("cannot {what} {}", request.job_text()));
         match mkdirat(&self.0, request.job_text().as_str(), Mode::S_IRWXU) {
-            // It exists and is root's: a crash came between here and the change of owner.
+            // A directory that exists and is root's was left by a crash before the change of owner.
             Ok(()) | Err(Errno::EEXIST) => {}
             Err(errno) => return Err(say("make")(errno)),
         }
@@ -115,7 +115,7 @@ pub fn beneath<P: ?Sized + NixPath>(
     }
 }
 
-/// [`beneath`] before Linux 5.6: one part of the path at a time.
+/// The fallback for [`open_beneath`] before Linux 5.6: opens one path component at a time.
 fn walk(directory: BorrowedFd<'_>, path: &[u8], flags: OFlag) -> nix::Result<OwnedFd> {
     let (name, rest) = match path.iter().position(|byte| *byte == b'/') {
         Some(at) => (&path[..at], Some(&path[at + 1..])),

@@ -23,7 +23,7 @@ const DELEGATED: [&str; 3] = ["cgroup.procs", "cgroup.threads", "cgroup.subtree_
 /// The deepest nesting of groups that is removed.
 const DEPTH_MAX: usize = 32;
 
-/// The group that holds all jobs' groups, opened.
+/// The opened parent of all jobs' cgroups in one hierarchy.
 #[derive(Debug)]
 pub struct Groups {
     fd: OwnedFd,
@@ -31,8 +31,8 @@ pub struct Groups {
 }
 
 impl Groups {
-    /// Opens the configured groups, one of each hierarchy. They may be dcd's own, because systemd gives
-    /// them to dcd.
+    /// Opens the configured parent cgroups, one for each hierarchy. They may belong to dcd's user, because systemd
+    /// delegates them to dcd.
     pub fn open(config: &Config, caller: u32) -> Result<Vec<Self>, Refused> {
         let v2 = config.cgroup.iter().map(|path| (path, 2, CGROUP2_SUPER_MAGIC));
         let v1 = config.cgroups_v1.iter().map(|path| (path, 1, CGROUP_SUPER_MAGIC));
@@ -53,11 +53,11 @@ impl Groups {
     /// Moves this process into the job's group, creating it if missing.
     ///
     /// # Errors
-    /// When it cannot be made, delegated or entered, or is another user's.
+    /// When the cgroup cannot be created, delegated or entered, or is another user's.
     pub fn enter(&self, request: &Request, user: &Account) -> Result<(), Refused> {
         let name = name_of(request);
         let say = |what: &str| Refused::by(Stage::Cgroup, format!("cannot {what} {name}"));
-        // A dead starter may have divided the group, and a divided one of version 2 takes no process.
+        // A dead starter may have created child cgroups, and a v2 cgroup with children takes no process.
         let is_empty =
             |group: OwnedFd| text(&group, "cgroup.events").is_ok_and(|text| text.starts_with(b"populated 0"));
         if self.find(request)?.is_some_and(is_empty) {

@@ -1,5 +1,5 @@
-//! Hands dcd files and connections of the user's: a file opened for reading, or a connection to the starter.
-//! Both are opened as the user and passed over the socket, so that dcd never opens a name that a user chose.
+//! Passes the user's descriptors to dcd: a file opened for reading, or a connection to the starter. Both are opened as
+//! the user and sent over the socket, so that dcd never opens a name that a user chose.
 
 use crate::account::Account;
 use crate::config::Config;
@@ -19,7 +19,7 @@ const SOCKET: &str = "starter.sock";
 /// Opens a file below the job's directory for reading.
 ///
 /// # Errors
-/// When it does not exist, is not a regular file, is not the user's, or has several hard links.
+/// When the file does not exist, is not a regular file, is not the user's, or has several hard links.
 pub fn open(config: &Config, request: &Request, user: &Account, caller: u32) -> Result<OwnedFd, Refused> {
     let directory = enter(config, request, user, caller)?;
     // Opening something that is no regular file must not block.
@@ -47,7 +47,7 @@ pub fn connect(config: &Config, request: &Request, user: &Account, caller: u32) 
         return Err(Refused::rule(Stage::Connect, "starter.sock is not a socket that the user owns"));
     }
     let stream = socket(AddressFamily::Unix, SockType::Stream, SockFlag::SOCK_CLOEXEC, None).map_err(say())?;
-    // By descriptor: the very socket that was checked, and never too long for an address.
+    // Connects through the descriptor: it is exactly the socket that was checked, and never too long for an address.
     let address = UnixAddr::new(format!("/proc/self/fd/{}", path.as_raw_fd()).as_str()).map_err(say())?;
     connect_to(stream.as_raw_fd(), &address).map_err(say())?;
     Ok(stream)

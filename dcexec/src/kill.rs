@@ -62,7 +62,7 @@ pub fn kill(
     }
 }
 
-/// Before Linux 5.1 the process is signalled by the pid that its directory in /proc gives.
+/// Signals a process by its descriptor. Before Linux 5.1 the pid is read from the process's directory in /proc instead.
 fn signal(process: BorrowedFd<'_>, signal: i32) -> nix::Result<()> {
     match calls::pidfd_signal(process, signal) {
         Err(Errno::ENOSYS) if fstatfs(process)?.filesystem_type() == PROC_SUPER_MAGIC => {
@@ -77,7 +77,8 @@ fn signal(process: BorrowedFd<'_>, signal: i32) -> nix::Result<()> {
     }
 }
 
-/// For Linux before 5.14. Root lists the processes and the user kills them, so a reused pid harms no other user.
+/// Kills a cgroup's processes one by one, for Linux before 5.14. Root lists them and the user kills them, so a reused
+/// pid harms no other user.
 fn kill_each(config: &Config, user: &Account, group: &OwnedFd) -> Result<(), Refused> {
     for _ in 0..PASSES_MAX {
         let pids =

@@ -1,4 +1,4 @@
-//! The program: the order of all checks. Nothing of a request is read before the caller is identified.
+//! The main program, which fixes the order of all checks. No request is read before the caller is identified.
 
 use crate::account;
 use crate::calls;
@@ -89,7 +89,7 @@ fn say(text: &str, code: ExitCode) -> ExitCode {
     }
 }
 
-/// How a verb ended.
+/// How a request was completed.
 enum End {
     Done,
     Handed(OwnedFd),
@@ -143,7 +143,8 @@ fn try_serve(verb: Verb, answer: &Answer, pidfd: Option<BorrowedFd<'_>>) -> Resu
         }
         Verb::Open => hand::open(&config, &request, &user()?, caller).map(End::Handed),
         Verb::Connect => hand::connect(&config, &request, &user()?, caller).map(End::Handed),
-        // dcd's loop waits for this one, so no directory service is asked: only a start makes the user's group.
+        // dcd's event loop waits for this verb, so no directory service is queried: only a start creates the user's
+        // cgroup.
         Verb::Devices => restrict(&config, &request, caller).map(|()| End::Done),
     }
 }
@@ -209,7 +210,7 @@ fn try_check() -> Result<String, Refused> {
     calls::close_from(3, false).map_err(Refused::by(Stage::Descriptors, "cannot be closed"))?;
     become_root()?;
     let config = read_config()?;
-    // Root may run the check alone; it then verifies that the caller's name is known.
+    // Root may run the check too; it then verifies that the caller's name is known.
     let caller = match account::check_caller(&config, uid) {
         Err(_) if uid.is_root() => account::caller(&config)?,
         other => other?,

@@ -15,13 +15,14 @@ use crate::user::become_user;
 use nix::errno::Errno;
 use nix::unistd::{UnlinkatFlags, alarm, fsync, unlinkat};
 
-/// A child that takes longer is killed.
+/// A cleanup child that takes longer is killed.
 const SECONDS_MAX: u32 = 600;
 
 /// Removes the job's control group and directory. A missing one counts as removed.
 ///
 /// # Errors
-/// When one cannot be removed, or is another user's. True where the child has sent the reply already.
+/// When the cgroup or the directory cannot be removed, or is another user's. `Ok(true)` means that the child has
+/// already sent the error reply.
 pub fn remove(
     config: &Config,
     request: &Request,

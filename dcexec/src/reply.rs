@@ -35,7 +35,7 @@ pub struct Reply {
     pub said: Said,
     /// The system's error; 0 is none.
     pub errno: i32,
-    /// For people: printable ASCII.
+    /// A message for people, in printable ASCII.
     pub text: String,
 }
 

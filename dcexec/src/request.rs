@@ -23,23 +23,23 @@ pub const NAME_BYTES_MAX: usize = 160;
 const PARTS_MAX: usize = 4;
 pub(crate) const MAGIC: &[u8; 4] = b"DCXR";
 pub(crate) const VERSION: u16 = 1;
-/// Reserved for a MUNGE credential; nothing here can check one yet.
+/// The only supported kind of proof. The field is reserved for a MUNGE credential.
 pub(crate) const PROOF_NONE: u8 = 0;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum Verb {
-    /// Makes the job's directory and starts its starter there.
+    /// Creates the job's directory and starts its starter there.
     Start = 1,
     /// Signals the job.
     Kill = 2,
     /// Removes what the job left.
     Remove = 3,
-    /// Hands back a file of the job's, opened for reading.
+    /// Returns a file of the job, opened for reading.
     Open = 4,
-    /// Hands back a connection to its starter.
+    /// Returns a connection to the job's starter.
     Connect = 5,
-    /// Checks whether the starter lives, or kills all that it left: by the starter's program, as the user.
+    /// Runs the starter's program as the user, to check whether the starter is alive or to kill all that it left.
     Sweep = 6,
     /// Sets which GPUs the job may open.
     Devices = 7,
@@ -49,7 +49,7 @@ impl Verb {
     pub const ALL: [Self; 7] =
         [Self::Start, Self::Kill, Self::Remove, Self::Open, Self::Connect, Self::Sweep, Self::Devices];
 
-    /// As it stands on the command line.
+    /// The verb as it appears on the command line.
     #[must_use]
     pub fn word(self) -> &'static str {
         match self {
@@ -71,7 +71,7 @@ pub struct Request {
     /// For kill: SIGTERM, SIGKILL, SIGCONT or SIGSTOP; for sweep: SIGKILL, or 0 to only look; else 0.
     pub signal: i32,
     pub job: [u8; 16],
-    /// Digest of the job record, to which a proof will be bound. Nothing compares it yet.
+    /// Digest of the job record, reserved for binding a proof to it. Not checked.
     pub digest: [u8; 32],
     /// For start: how long the starter waits for its first lease; 0 means the starter's default.
     pub first_lease_ms: u32,
@@ -79,7 +79,7 @@ pub struct Request {
     pub name: String,
 }
 
-/// Why bytes are no request.
+/// Why bytes are not a valid request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RequestError {
     /// The length is wrong.
@@ -191,7 +191,8 @@ fn is_passed_on(signal: i32) -> bool {
     [SIGTERM, SIGKILL, SIGSTOP, SIGCONT].contains(&signal)
 }
 
-/// One to four parts of letters, digits, dots, underscores and hyphens, none of which begins with a dot or a hyphen.
+/// Whether a name has one to four components of letters, digits, dots, underscores and hyphens, none starting with a
+/// dot or a hyphen.
 fn is_name(name: &str) -> bool {
     let is_part = |part: &str| {
         !part.is_empty()

@@ -1,4 +1,4 @@
-//! Requests: golden bytes, and that nothing but them is read.
+//! Tests of the request encoding: golden bytes, and rejection of everything that is not canonical.
 
 use super::*;
 use nix::libc::{SIGHUP, SIGKILL};

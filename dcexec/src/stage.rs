@@ -13,7 +13,7 @@ macro_rules! stages {
         }
 
         impl Stage {
-            /// All of them, in the order of a start.
+            /// All steps, in the order of a start.
             pub const ALL: &[Self] = &[$(Self::$name,)*];
 
             /// The step with this number.
@@ -55,7 +55,7 @@ stages! {
     Connect = 22, "connect";
 }
 
-/// Why nothing was done, or only a part.
+/// Why a request failed, completely or in part.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Refused {
     pub stage: Stage,
@@ -70,14 +70,14 @@ impl Refused {
         Self { stage, errno: None, why: why.into() }
     }
 
-    /// One line of printable ASCII, whatever was in a name.
+    /// The message as one line of printable ASCII, whatever characters a name had.
     #[must_use]
     pub fn line(&self) -> String {
         let is_plain = |c: &char| c.is_ascii_graphic() || *c == ' ';
         self.to_string().chars().map(|c| if is_plain(&c) { c } else { '?' }).collect()
     }
 
-    /// A refusal by the system; for `map_err`.
+    /// Builds the error for a failed system call; for `map_err`.
     pub fn by(stage: Stage, what: impl Into<String>) -> impl FnOnce(Errno) -> Self {
         move |errno| Self { stage, errno: Some(errno), why: what.into() }
     }

@@ -1,5 +1,5 @@
-//! Starts the starter: this process becomes it. It inherits nothing of the caller's but standard error, the
-//! control group where none is configured, and resource limits that the configuration does not set.
+//! Starts the starter by exec. The starter inherits nothing of the caller's but standard error, the control group where
+//! none is configured, and resource limits that the configuration does not set.
 
 use crate::account::Account;
 use crate::calls;
@@ -25,10 +25,10 @@ use std::os::unix::ffi::OsStrExt;
 const PATH: &str = "/usr/local/bin:/usr/bin:/bin";
 /// The starter's option before the milliseconds of its first lease.
 const FIRST_LEASE: &str = "--first-lease-ms";
-/// The process's protection from the kernel's out-of-memory killer.
+/// The file that sets the process's protection from the OOM killer.
 const OOM: &str = "/proc/self/oom_score_adj";
 
-/// Does not return on success.
+/// Becomes the job's starter. Does not return on success.
 pub fn start(
     config: &Config,
     request: &Request,
@@ -121,7 +121,7 @@ pub fn set_limits(config: &Config) -> Result<(), Refused> {
 /// Opens the starter's file, so that the file executed is the file checked.
 ///
 /// # Errors
-/// When anybody but root could change it, or it is setuid or setgid.
+/// When anybody but root could change the file, or it is setuid or setgid.
 pub fn open_starter(config: &Config) -> Result<OwnedFd, Refused> {
     let file = trusted::open(&config.starter, Kind::File, Owners::ROOT, Stage::Starter)?;
     let say = |why: &str| Refused::rule(Stage::Starter, format!("{} {why}", config.starter.display()));

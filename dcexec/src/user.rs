@@ -29,7 +29,7 @@ pub fn become_user(user: &Account, no_new_privs: bool) -> Result<(), Refused> {
     prctl::set_dumpable(false).map_err(Refused::by(Stage::Descriptors, "cannot be made undumpable"))
 }
 
-/// Checks the result with the system, whatever the calls returned.
+/// Verifies the IDs and groups with the kernel, whatever the calls returned.
 fn verify(user: &Account) -> Result<(), Refused> {
     let by = |what: &str| Refused::by(Stage::Verify, what.to_owned());
     let uids = getresuid().map_err(by("getresuid"))?;

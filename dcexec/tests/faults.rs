@@ -23,7 +23,7 @@ fn is_there() -> bool {
     there
 }
 
-/// The calls to fault, how, at which occurrence; and the step that must be reported.
+/// The system calls to fail, how and at which occurrence, and the step that must be reported.
 const FAULTS: &[(&str, &str, Stage)] = &[
     // Real failures.
     ("setresuid", "error=EPERM:when=1", Stage::Root),

@@ -1,5 +1,5 @@
-//! What dcd asks for a running job: files, connections, signals, removal. And a hostile user meanwhile: names
-//! that are swapped while they are checked.
+//! Tests of dcd's requests for a running job: files, connections, signals and removal; also while a hostile user swaps
+//! names that are being checked.
 
 #![allow(clippy::unwrap_used)]
 
@@ -27,7 +27,7 @@ fn with_job() -> Option<(Host, common::Came)> {
     Some((host, came))
 }
 
-/// A script as ann in the directory of ann's job.
+/// Runs a script as ann in the directory of ann's job.
 fn as_ann(host: &Host, script: &str) {
     let dir = format!("/opt/node/jobs/{}", start(ANN).job_text());
     host.sh(&format!("cd {dir}; setpriv --reuid {ANN} --regid {ANN} --clear-groups -- sh -euc '{script}'"));
@@ -167,7 +167,7 @@ fn another_users_directory_is_not_removed_nor_what_is_no_job() {
     let Some((host, _)) = with_job() else { return };
     assert_eq!(host.ask(&request(Verb::Remove, BOB, 1)).stage(), Stage::Directory);
     assert!(host.job_dir(&start(ANN)).join("seen").exists());
-    // What the user cannot remove stays, and is reported.
+    // Files that the user cannot remove stay, and are reported.
     host.sh(&format!(
         "mkdir -p /opt/node/jobs/{0}/r/x; touch /opt/node/jobs/{0}/r/x/y",
         start(ANN).job_text()
@@ -179,7 +179,7 @@ fn another_users_directory_is_not_removed_nor_what_is_no_job() {
     assert!(host.path("/opt/victim/file").exists());
 }
 
-/// Swaps a directory that has a file for a link to the victim and back until told to stop; prints how often.
+/// A script that keeps swapping a directory with a link to the victim until it is stopped; then prints how often.
 const RACER: &str = r#"
 import os, signal
 n = 0
@@ -220,7 +220,7 @@ impl Racer {
 }
 
 impl Racer {
-    /// Stops it; returns how often it swapped.
+    /// Stops the swapper; returns how often it swapped.
     fn end(mut self) -> u64 {
         let pid = nix::unistd::Pid::from_raw(self.0.id() as i32);
         nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGTERM).unwrap();
@@ -246,7 +246,7 @@ fn assert_victim_is_whole(host: &Host) {
     assert_eq!([dir.uid(), dir.mode() & 0o777, file.uid(), file.mode() & 0o777], [0, 0o755, 0, 0o644]);
 }
 
-/// Rounds for a few seconds, or as many as `DC_ROUNDS` says.
+/// Repeats `round` for a few seconds, or `DC_ROUNDS` times.
 fn rounds(mut round: impl FnMut()) -> u64 {
     let wanted = std::env::var("DC_ROUNDS").ok().and_then(|text| text.parse().ok());
     let (begin, mut count) = (Instant::now(), 0);

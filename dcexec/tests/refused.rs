@@ -21,7 +21,7 @@ fn other_callers() {
     let Some(host) = host() else { return };
     for caller in [ANN, BOB, 0, 65534] {
         for verb in Verb::ALL {
-            // The request does not matter: it is not read.
+            // The request does not matter: dc-exec does not read it.
             let came = host.ask_as(&request(verb, ANN, 1), caller);
             assert_eq!(came.stage(), Stage::Caller, "{caller}: {came:?}");
         }
@@ -177,7 +177,7 @@ fn raw(host: &Host, words: &[&str], bytes: &[u8]) -> (Option<i32>, Vec<u8>, Stri
     let mut out = Vec::new();
     child.stdout.take().unwrap().read_to_end(&mut out).unwrap();
     if out.get(6) == Some(&2) {
-        // It is a starter by then, with any lease.
+        // dc-exec has become a starter by then, with an arbitrary lease.
         child.kill().unwrap();
     }
     let code = child.wait().unwrap().code();
@@ -198,7 +198,7 @@ fn requests_that_are_none() {
         other[at] = value;
         bad.push(other);
     }
-    // Each other verb's, where a start is on the command line.
+    // Requests of the other verbs, while the command line says start.
     bad.extend(Verb::ALL[2..].iter().map(|verb| request(*verb, ANN, 1).encode()));
     for bytes in bad {
         let (code, out, said) = raw(&host, &["start"], &bytes);
@@ -208,7 +208,7 @@ fn requests_that_are_none() {
     assert!(!host.job_dir(&start(ANN)).exists());
 }
 
-/// Mutations of a start by the kept generator's numbers: whatever is accepted is another user's start, and none is root's.
+/// Seeded random mutations of a start request: whatever is accepted starts a job of an ordinary user, never of root.
 #[test]
 fn requests_with_random_changes() {
     let Some(host) = host() else { return };
@@ -255,7 +255,7 @@ fn a_check_tells_what_is_wrong() {
     let text = String::from_utf8(out).unwrap();
     assert_eq!(text, "dc-exec: well: for user 4100, no control groups, no_new_privs set\n");
     host.sh("/opt/bin/dc-exec check");
-    // More than the kernel gives to anybody.
+    // A limit higher than the kernel allows anybody.
     host.configure("limit.nofile = unlimited\n");
     let (code, _, said) = raw(&host, &["check"], b"");
     assert_eq!(code, Some(125));

@@ -1,4 +1,4 @@
-//! What a started process has and lacks: identity, groups, capabilities, environment, descriptors, signals.
+//! Tests of the state of a started process: identity, groups, capabilities, environment, descriptors, signals.
 
 #![allow(clippy::unwrap_used)]
 
@@ -166,7 +166,7 @@ fn nothing_of_the_callers_environment_arrives() {
     assert_eq!(seen.all("env "), built);
 }
 
-/// The loader itself ends a setuid program that is asked to tell what it would load.
+/// The loader itself ends a setuid program that is asked to list its libraries.
 #[test]
 fn a_start_that_the_loader_refuses_starts_nothing() {
     let Some(host) = host() else { return };

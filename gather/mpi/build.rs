@@ -1,4 +1,4 @@
-//! Has the programs find the MPI that they are linked with, also where that is outside the system's directories.
+//! Sets the run path, so that the programs find the MPI they are linked with, even outside the system's directories.
 
 use std::process::Command;
 

@@ -20,7 +20,7 @@ pub fn concat(
     concat_into(NewFile::at_target(target)?, parts, results)
 }
 
-/// Like [`concat`], into a file that the caller has begun.
+/// Like [`concat`], into a file that the caller has created.
 pub fn concat_into(
     mut file: NewFile,
     parts: impl IntoIterator<Item = Part>,
@@ -36,7 +36,7 @@ pub fn concat_into(
     Ok(total_bytes)
 }
 
-/// Reads to the end, and hands each piece on; returns how many bytes there were.
+/// Reads to the end, passing each chunk to `take`; returns the number of bytes.
 pub(crate) fn copy<E>(
     input: &mut impl Read,
     failed: impl Fn(std::io::Error) -> E,

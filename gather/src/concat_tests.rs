@@ -1,4 +1,4 @@
-//! Concatenated results: in order, complete, or not at all.
+//! Tests that concatenation keeps the order, and is all or nothing.
 
 use super::*;
 use crate::test_spool::{TestSpool, fail_every_read};

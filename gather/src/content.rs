@@ -1,4 +1,4 @@
-//! What a result holds for each cell of its block, and whether that fits the block and the other results.
+//! The variables that a result holds for each cell of its block, and checks against the block and the other results.
 
 use crate::{Layout, MergeError, Part};
 use dc_model::Block;
@@ -8,7 +8,7 @@ use std::io;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Content {
-    /// Its subtask, as messages name it.
+    /// The subtask's label in messages.
     pub shown: String,
     pub description: Description,
     /// Bytes of all values.
@@ -30,13 +30,13 @@ impl Content {
         &self.description.variables
     }
 
-    /// Each value of a cell: its place among the cell's bytes, and its variable.
+    /// Each value of a cell: its byte offset in the cell, and its variable.
     pub(crate) fn columns(&self) -> impl Iterator<Item = (usize, &Variable)> {
         let each = self.variables().iter().flat_map(|it| std::iter::repeat_n(it, it.values as usize));
         each.scan(0, |at, it| Some((std::mem::replace(at, *at + it.dtype.bytes()), it)))
     }
 
-    /// The variables in words. Results with the same words can be merged.
+    /// Describes the variables as text. Results with the same signature can be merged.
     pub(crate) fn kind(&self) -> String {
         let one = |it: &Variable| {
             let name = it.name.as_deref().filter(|_| self.variables().len() > 1).unwrap_or_default();
@@ -45,7 +45,8 @@ impl Content {
         self.variables().iter().map(one).collect::<Vec<_>>().join(", ").trim().to_owned()
     }
 
-    /// Checks that it has the variables of `first`, and values for its block; returns the block's effective cells.
+    /// Checks that the result has the variables of `first`, and values for its block; returns the block's effective
+    /// cells.
     pub(crate) fn try_fits(&self, block: Block, domain: &Domain, first: &Self) -> Result<u64, MergeError> {
         let (subtask, layout) = (self.shown.clone(), self.description.layout);
         if self.kind() != first.kind() {

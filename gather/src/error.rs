@@ -1,11 +1,11 @@
-//! Why results were not merged. Every line that is about one result names its subtask first.
+//! Errors of a merge. Every message about one result names its subtask first.
 
 use crate::{Dtype, FillError, Layout};
 use dc_spool::files::FileError;
 use std::io;
 use thiserror::Error;
 
-/// Why a merge failed. The target is as it was before.
+/// Why a merge failed. The target file is unchanged.
 #[derive(Debug, Error)]
 pub enum MergeError {
     /// The subtask completed without a result, or the file is gone.
@@ -25,9 +25,9 @@ pub enum MergeError {
     )]
     Size {
         subtask: String,
-        /// Bytes it has.
+        /// The result's actual size.
         found_bytes: u64,
-        /// Bytes it should have.
+        /// The size that the block needs.
         need_bytes: u64,
         need_values: u64,
         dtype: Dtype,
@@ -107,17 +107,17 @@ pub enum MergeError {
         "the results name more than {max} columns, {subtask} the last; in a table each has the same few names"
     )]
     Columns { subtask: String, max: usize },
-    /// The job's description here is one without its long lists.
+    /// The job description available here lacks its long lists.
     #[error(
         "the parameters of {subtask} are not known here: the scheduler keeps no lists of so large a job; merge into concat:FILE"
     )]
     NoParameters { subtask: String },
-    /// A result that is no text for a cell of a table.
+    /// A result is not text, as a table cell needs.
     #[error("the result of {subtask} is not text; a table takes text, or numbers with their type")]
     NoText { subtask: String },
     #[error("the result of {subtask} has {bytes} bytes, a table takes up to {max}; merge into concat:FILE")]
     LongText { subtask: String, bytes: u64, max: usize },
-    /// A result that is no array, as a sum needs it.
+    /// A result is not an array, as a reduction needs.
     #[error("the result of {subtask} {why}; for an array its kernel must give a type, or an .npy file")]
     NoArray { subtask: String, why: String },
     /// Two arrays that cannot be added.

@@ -107,7 +107,8 @@ impl Form {
         Ok(Self { dtype, cell_bytes: gray.bytes(), fill, header, how })
     }
 
-    /// As [`Form::put`], for whole cells: a value that the result declares as missing becomes the fill value.
+    /// Like [`GridEncoding::encode_values`], for whole cells: a value that the result declares as missing becomes the
+    /// fill value.
     pub(crate) fn put_some(
         &self,
         cells: &[u8],

@@ -23,7 +23,7 @@ pub struct GridReport {
     pub effective: u64,
     /// The range of values that an image shows, if they were scaled.
     pub scale: Option<Scale>,
-    /// Variables that got another name because a coordinate has theirs: both names.
+    /// Variables renamed because a coordinate has their name: the old and the new name.
     pub renamed: Vec<(String, String)>,
 }
 
@@ -31,8 +31,8 @@ pub struct GridReport {
 /// not overlap; every other cell holds `fill`, or NaN; in an image 0.
 ///
 /// # Errors
-/// When a result is missing, not what was committed, or not of the right size or type, or the target cannot be
-/// written; it is then as before.
+/// When a result is missing, not what was committed, or not of the right size or type, or the target cannot be written;
+/// the target is then unchanged.
 pub fn grid(
     target: &Path,
     format: Format<'_>,
@@ -44,7 +44,7 @@ pub fn grid(
     grid_into(NewFile::at_target(target)?, format, domain, parts, results, fill, true)
 }
 
-/// Like [`grid`], for some of the parts: the cells of the others are filled like ineffective ones.
+/// Like [`merge_grid`], for some of the parts: the cells of the others are filled like ineffective ones.
 pub fn grid_of_some(
     target: &Path,
     format: Format<'_>,
@@ -56,7 +56,7 @@ pub fn grid_of_some(
     grid_into(NewFile::at_target(target)?, format, domain, parts, results, fill, false)
 }
 
-/// Like [`grid`], into a file that the caller has begun; `is_whole`: the parts must cover the domain.
+/// Like [`merge_grid`], into a file that the caller has created. With `is_whole` the parts must cover the domain.
 pub fn grid_into(
     file: NewFile,
     format: Format<'_>,
@@ -109,12 +109,12 @@ struct Of<'a> {
     domain: &'a Domain,
     results: &'a Results,
     parts: &'a [Part],
-    /// All others must have its variables.
+    /// The first result's content, whose variables all others must have.
     first: &'a Content,
 }
 
 impl Of<'_> {
-    /// Checks every result, and passes its rows on. Returns the number of their effective cells.
+    /// Checks every result, and calls `each` with its rows. Returns the number of effective cells.
     fn rows(
         &self,
         mut each: impl FnMut(&Part, &Content, Row<'_>) -> Result<(), MergeError>,
@@ -133,7 +133,7 @@ impl Of<'_> {
         Ok(found)
     }
 
-    /// Passes on every value that is not missing.
+    /// Calls `each` with every value that is not missing.
     fn values(&self, mut each: impl FnMut(Dtype, f64)) -> Result<(), MergeError> {
         let all = self.rows(|_, content, (_, runs, bytes)| {
             let cell_bytes = content.description.cell_bytes() as usize;

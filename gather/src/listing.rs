@@ -9,13 +9,13 @@ use dc_spool::result::Results;
 use std::fmt::Write as _;
 use std::io;
 
-/// The first line of a listing: the names of its columns, separated by tabs.
+/// The header line of a listing: the column names, separated by tabs.
 pub const COLUMNS: &str = "subtask\tname\tfile\toffset\tbytes\tdtype\tlayout\tvalues_per_cell\tcount\tblock";
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Listing {
-    /// [`COLUMNS`], then a line for each result, in the order of the parts. File names are relative to the
-    /// job's directory; a missing value is `-`.
+    /// [`LISTING_HEADER`], then a line for each result, in the order of the parts. File names are relative to the job's
+    /// directory; a missing value is `-`.
     pub text: String,
     /// How many results there are.
     pub results: u64,

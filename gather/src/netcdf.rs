@@ -14,7 +14,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 const PIECE_BYTES: u64 = 1 << 20;
-/// The variable, if neither the user nor the kernel names it.
+/// The variable's name, if neither the user nor the kernel names it.
 const VARIABLE: &str = "result";
 /// The axis of a cell's values, if the kernel names none.
 const AXIS: &str = "value";
@@ -22,19 +22,19 @@ const AXIS: &str = "value";
 /// A name that the user gives a variable, and its units.
 pub type Name = (String, Option<String>);
 
-/// What the file has besides the results.
+/// The coordinates and variable names of a NetCDF output file.
 #[derive(Debug)]
 pub struct NetCdf {
     frame: Frame,
-    /// Where the values of the frame's variables are.
+    /// The file that holds the values of the frame's variables.
     source: RefCell<Option<Box<dyn Dataset>>>,
     names: Vec<Name>,
 }
 
-/// Where each value of a cell goes.
+/// Writes each value of a cell into its own plane of the NetCDF file.
 pub(crate) struct Planes {
     planes: Vec<Plane>,
-    /// Variables that got another name because a coordinate has theirs: both names.
+    /// Variables renamed because a coordinate has their name: the old and the new name.
     pub renamed: Vec<(String, String)>,
     /// A row of a block, encoded for the file.
     row: Vec<u8>,
@@ -43,7 +43,7 @@ pub(crate) struct Planes {
 struct Plane {
     begin: u64,
     stored: Dtype,
-    /// Big-endian.
+    /// The fill value, big-endian.
     fill: Vec<u8>,
 }
 
@@ -231,7 +231,7 @@ impl Planes {
     }
 }
 
-/// The type of the file for values of this one.
+/// The type in which values of `dtype` are stored in the file.
 fn stored(dtype: Dtype, are_exact: bool) -> Dtype {
     match dtype {
         Dtype::U1 => Dtype::I2,

@@ -15,7 +15,7 @@ use thiserror::Error;
 pub enum NpyError {
     #[error("cannot be read: {0}")]
     Io(#[from] std::io::Error),
-    /// Its header is not that of an array.
+    /// The header does not describe an array.
     #[error(transparent)]
     Header(#[from] dc_model::npy::HeaderError),
     /// A type of value that dc's results do not have.

@@ -14,7 +14,7 @@ pub(crate) struct Out<'a> {
 }
 
 impl<'a> Out<'a> {
-    /// `file_bytes`: `None` if the length overflows, with cells of `cell_bytes`.
+    /// Allocates the file. `file_bytes` is `None` if the length overflows with cells of `cell_bytes`.
     pub(crate) fn try_new(
         mut file: NewFile,
         domain: &'a Domain,
@@ -47,7 +47,8 @@ impl<'a> Out<'a> {
         ends.try_for_each(|end| self.append(&piece[..end as usize]))
     }
 
-    /// As [`Out::repeat`], to the end of the file: the reserved space reads as zeros.
+    /// Like [`GridFileWriter::append_repeated`], to the end of the file. Zeros are skipped, because allocated space
+    /// reads as zeros.
     pub(crate) fn fill(&mut self, values: &[u8], bytes: u64) -> Result<(), MergeError> {
         if self.image.is_none() && values.iter().all(|byte| *byte == 0) {
             Ok(())

@@ -1,4 +1,4 @@
-//! The input of a merge: the parts of a job in order, each with its committed result by the journal.
+//! The input of a merge: the parts of a job in order, each with its committed result according to the journal.
 
 use crate::MergeError;
 use dc_model::{Attempt, Block, ResultMeta, Subtask, SubtaskId};
@@ -10,9 +10,9 @@ use std::io;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Part {
     pub subtask: SubtaskId,
-    /// Its name in the user's list, if it has one.
+    /// The subtask's name in the user's list, if it has one.
     pub name: Option<Box<str>>,
-    /// Its block, when it was cut from a domain.
+    /// The subtask's block, if it was cut from a domain.
     pub block: Option<Block>,
     /// The committed result according to the journal; `None` if the subtask left none.
     pub committed: Option<(Attempt, ResultMeta)>,
@@ -25,7 +25,7 @@ impl Part {
         Self { subtask, name: of.name.clone(), block: of.block, committed }
     }
 
-    /// How messages name it: by its number, and its name if it has one.
+    /// The subtask's label in messages: its number, and its name if it has one.
     pub(crate) fn shown(&self) -> String {
         match &self.name {
             Some(name) => format!("subtask {} ({})", self.subtask, shown(&**name)),
@@ -33,7 +33,7 @@ impl Part {
         }
     }
 
-    /// Opens its result; checks that it exists, has a valid header, and is the committed one.
+    /// Opens the result, and checks that it exists, has a valid header, and is the committed one.
     pub(crate) fn try_open(&self, results: &Results) -> Result<Reader, MergeError> {
         let missing = || MergeError::Missing { subtask: self.shown() };
         let (attempt, meta) = self.committed.ok_or_else(missing)?;
@@ -44,7 +44,7 @@ impl Part {
         if reader.meta() == meta { Ok(reader) } else { Err(MergeError::Another { subtask: self.shown() }) }
     }
 
-    /// The error for a failed read of its payload.
+    /// Builds the error for a failed read of the payload.
     pub(crate) fn unusable(&self, source: io::Error) -> MergeError {
         MergeError::Unusable { subtask: self.shown(), source }
     }

@@ -27,8 +27,8 @@ pub enum Reduction {
 }
 
 impl Reduction {
-    /// The type of what results of this type become: integers are added as the widest ones, and have a mean
-    /// with a fraction.
+    /// The output type for results of type `of`: integers are summed in the widest integer type, and averaged as
+    /// floats.
     fn dtype(self, of: Dtype) -> Dtype {
         match (self, of) {
             (Self::Min | Self::Max, _) | (_, Dtype::F4 | Dtype::F8) => of,
@@ -39,7 +39,7 @@ impl Reduction {
     }
 }
 
-/// The merged array.
+/// The type and shape of the merged array.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReductionReport {
     pub dtype: Dtype,
@@ -62,7 +62,7 @@ pub fn reduce(
     reduce_into(NewFile::at_target(target)?, how, is_raw, parts, results, BLOCK_VALUES)
 }
 
-/// Like [`reduce`], into a file that the caller has begun, with at most `block_values` elements at a time.
+/// Like [`reduce`], into a file that the caller has created, with at most `block_values` elements at a time.
 fn reduce_into(
     mut file: NewFile,
     how: Reduction,
@@ -109,7 +109,7 @@ fn reduce_into(
     Ok(ReductionReport { dtype, shape: array.shape })
 }
 
-/// Adds the first block of a part. Verifies all of its result, and notes the checksums of the later blocks.
+/// Adds the first block of a part. Verifies the whole result, and records the checksums of the later blocks.
 fn add_first(
     fold: &mut Fold,
     part: &Part,
@@ -131,7 +131,7 @@ fn add_first(
     }
 }
 
-/// Adds the block that begins with element `begin`.
+/// Adds the block that starts at element `begin`.
 fn add_later(
     fold: &mut Fold,
     part: &Part,
@@ -149,7 +149,7 @@ fn add_later(
     Err(part.unusable(io::Error::new(io::ErrorKind::InvalidData, "it changed while it was read")))
 }
 
-/// Keeps the checksum of what is read.
+/// A reader that computes the CRC-32C of the bytes read.
 struct Summed<R> {
     input: R,
     crc: u32,

@@ -1,4 +1,4 @@
-//! Sums, means and extremes: exact, the same in any number of passes, or not at all.
+//! Tests that sums, means and extremes are exact, independent of the number of passes, and all or nothing.
 
 use super::*;
 use crate::test_spool::{TestSpool, fail_every_read};
@@ -14,7 +14,7 @@ fn f8(values: &[f64]) -> Vec<u8> {
     values.iter().flat_map(|v| v.to_le_bytes()).collect()
 }
 
-/// The raw values that become of these results.
+/// Reduces these results; returns the output's type and raw values.
 fn raw(how: Reduction, kind: (Dtype, Layout, u32), payloads: &[Vec<u8>]) -> Result<(Dtype, Vec<u8>), String> {
     let spool = TestSpool::new();
     let parts: Vec<Part> = (0..).zip(payloads).map(|(i, bytes)| spool.add(i, None, kind, bytes)).collect();
@@ -88,7 +88,7 @@ fn numpy_files_keep_their_shape() {
     assert_eq!(report, ReductionReport { dtype: Dtype::F8, shape: vec![2, 1, 2] });
     assert_eq!(fs::read(spool.target()).unwrap(), file(&[1.5, 2.5, 3.5, 4.5]));
     assert_eq!(spool.names(), ["merged"]);
-    // Two values a cell are an axis of their own.
+    // Several values per cell form an extra axis.
     let typed = spool.add(0, None, (Dtype::F8, Layout::Effective, 2), &f8(&[1.0; 6]));
     let report = reduce(&spool.target(), Reduction::Sum, false, &[typed], &spool.results).unwrap();
     assert_eq!(report.shape, [3, 2]);
@@ -120,7 +120,7 @@ fn what_is_wrong_names_its_subtask_and_the_target_stays() {
     case(BYTES, &[&header[..], &[0; 25]].concat(), "is longer than its header says");
 }
 
-/// Also in the later passes over a large array.
+/// Covers the later passes over a large array too.
 #[test]
 fn with_every_read_failing_a_sum_is_right_or_not_at_all() {
     let make = || {

@@ -29,14 +29,14 @@ pub struct Sheet {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Row {
     pub part: Part,
-    /// A value for each of [`Sheet::columns`].
+    /// A value for each of [`TableSheet::columns`].
     pub values: Args,
     /// Why there is no result; `None` for a completed subtask.
     pub failed: Option<Cow<'static, str>>,
 }
 
-/// Writes a table into `target`, with this separator between cells. `is_whole`: a completed subtask without a
-/// result is an error; else its row says so.
+/// Writes a table into `target`, with this separator between cells. With `is_whole` a completed subtask without a
+/// result is an error; otherwise its row says so.
 ///
 /// # Errors
 /// When a result is missing, not what was committed, or no text, or writing fails; the target is then unchanged.
@@ -50,7 +50,7 @@ pub fn table(
     table_into(NewFile::at_target(target)?, &Table { sheet, separator, is_whole, results })
 }
 
-/// Like [`table`], to a stream, once every result is verified.
+/// Like [`table`], but writes to a stream, after every result is verified.
 pub fn stream_table(
     out: &mut dyn Write,
     sheet: &Sheet,
@@ -82,7 +82,7 @@ struct Columns {
 }
 
 impl Table<'_> {
-    /// Reads and verifies every result.
+    /// Reads and verifies every result, and collects the columns that they name.
     fn columns(&self) -> Result<Columns, MergeError> {
         let mut columns = Columns::default();
         for row in &self.sheet.rows {
@@ -126,7 +126,7 @@ impl Table<'_> {
             let text = self.text(row)?;
             let mut cells = vec![Cow::from(&b""[..]); columns.names.len()];
             for (name, value) in text.iter().flat_map(|text| fields(text)) {
-                // All names are there: a result that has changed since is refused when it is opened.
+                // All names are known: a result that has changed since is rejected when it is opened.
                 if let Some(cell) = columns.places.get(name).and_then(|at| cells.get_mut(*at)) {
                     *cell = inert(value);
                 }
@@ -147,7 +147,7 @@ impl Table<'_> {
     }
 }
 
-/// The names of the columns. One that is taken already gets a number, from `_2` on.
+/// Makes column names unique: a name that is already taken gets a number, from `_2` on.
 fn distinct<'a>(names: impl Iterator<Item = &'a [u8]>) -> Vec<Vec<u8>> {
     let mut taken = HashSet::new();
     let mut all = Vec::new();

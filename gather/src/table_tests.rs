@@ -1,4 +1,4 @@
-//! Tables: every subtask has its row, and text stays as it was.
+//! Tests of table merges: every subtask has its row, and text is preserved.
 
 use super::*;
 use crate::test_spool::{TestSpool, fail_every_read};
@@ -120,7 +120,7 @@ fn with_every_read_failing_a_table_is_right_or_not_at_all() {
 }
 
 proptest! {
-    /// Every reader of CSV finds the same text again.
+    /// A CSV reader gets the original text back.
     #[test]
     fn any_text_is_read_back(
         rows in proptest::collection::vec(("[ a=\n\r\t,\"#é]{0,9}", "[ a\n\r\t,\"#é]{0,9}"), 1..6),

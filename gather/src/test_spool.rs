@@ -61,7 +61,7 @@ impl TestSpool {
         Part { subtask, name: None, block, committed: Some((ATTEMPT, meta)) }
     }
 
-    /// The same results, read from another disk.
+    /// Opens this spool's results through another disk.
     pub(crate) fn results_on(&self, disk: Arc<dyn Disk>) -> Result<Results, dc_spool::files::FileError> {
         Results::open(&Dir::open_on(disk, &self.root.path().join("spool"))?, JobUuid([7; 16]))
     }
@@ -93,7 +93,7 @@ impl TestSpool {
     }
 }
 
-/// Makes every read of a result fail in turn: the merged file is right, or the old one stays.
+/// Makes every read of a result fail in turn, and checks that the merged file is right or the old one stays.
 pub(crate) fn fail_every_read(
     what: &str,
     make: impl Fn() -> (TestSpool, Vec<Part>),

@@ -7,10 +7,10 @@ use dc_model::SubtaskId;
 use dc_model::domain::Domain;
 use dc_spool::result::Results;
 
-/// The subtasks whose results are missing, damaged, or not the committed ones; for a grid, also those whose
-/// number of values does not fit their block, or whose type is not that of most. A result that cannot be read
-/// for a possibly transient reason, such as a lack of memory, is not included. Arrays of different shapes are not
-/// either: nothing tells which one is wrong, and another merge may take them all.
+/// The subtasks whose results are missing, damaged, or not the committed ones; for a grid, also those whose number of
+/// values does not fit their block, or whose type differs from the majority's. A result that is unreadable for a
+/// possibly transient reason, such as a lack of memory, is not included. Nor are arrays of different shapes: it is
+/// unknown which one is wrong, and another merge may take them all.
 #[must_use]
 pub fn unfit(parts: &[Part], results: &Results, grid: Option<&Domain>) -> Vec<SubtaskId> {
     let found: Vec<Sound> = parts.iter().map(|part| look(part, results, grid.is_some())).collect();
@@ -25,9 +25,9 @@ pub fn unfit(parts: &[Part], results: &Results, grid: Option<&Domain>) -> Vec<Su
     parts.iter().zip(&found).filter(is_unfit).map(|(part, _)| part.subtask).collect()
 }
 
-/// What was found of a result.
+/// The outcome of checking one result.
 enum Sound {
-    /// It is intact, or cannot be read for the moment.
+    /// The result is intact, or temporarily unreadable.
     Perhaps,
     Grid(Content),
     No,
@@ -43,7 +43,7 @@ fn look(part: &Part, results: &Results, is_grid: bool) -> Sound {
     }
 }
 
-/// A result with the variables that most have; of equally frequent ones, the first.
+/// A result with the most common variables; on a tie, the first.
 fn most(found: &[Sound]) -> Option<&Content> {
     let mut kinds: Vec<(String, usize, &Content)> = Vec::new();
     for sound in found {

@@ -1,4 +1,4 @@
-//! Single values encoded in a dtype: NumPy's name for it, its nearest f64, an exact integer in it.
+//! Conversions of single values in a dtype: NumPy's type string, the nearest f64, and exact integer encoding.
 
 use crate::Dtype;
 
@@ -27,13 +27,13 @@ pub fn to_f64(dtype: Dtype, bytes: &[u8]) -> f64 {
     }
 }
 
-/// A value as text, from which the same value can be read.
+/// Formats a value as text that parses back to the same value.
 pub(crate) fn text(dtype: Dtype, bytes: &[u8]) -> String {
     let bits = u64::from_le_bytes(padded(bytes));
     match dtype {
         Dtype::U8 => bits.to_string(),
         Dtype::I8 => (bits as i64).to_string(),
-        // In a double, a single has more digits than it needs.
+        // An f32 printed as f64 would have more digits than it needs.
         Dtype::F4 => format!("{:?}", f32::from_bits(bits as u32)),
         Dtype::F8 => format!("{:?}", f64::from_bits(bits)),
         _ => to_f64(dtype, bytes).to_string(),

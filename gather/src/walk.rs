@@ -9,10 +9,10 @@ use std::ops::Range;
 
 const READ_BYTES: usize = 256 << 10;
 
-/// Adjacent columns, and where their values are among the bytes of the row.
+/// A run of adjacent columns, and the range of their values among the row's bytes.
 pub(crate) type Run = (Range<u32>, Range<usize>);
 
-/// Buffers that are reused from part to part.
+/// Reads results row by row, with buffers that are reused from part to part.
 #[derive(Default)]
 pub(crate) struct Walk {
     read: Vec<u8>,

@@ -15,7 +15,7 @@ const LATE_MAX: usize = 32 << 10;
 
 #[derive(Debug, Default)]
 pub(super) struct Admission {
-    /// The highest attempt of each subtask that was ever requested here.
+    /// The highest attempt number requested on this node for each subtask.
     fences: HashMap<SubtaskId, Attempt>,
     /// Launches that wait until reports are acknowledged.
     late: VecDeque<Box<Launch>>,
@@ -26,7 +26,7 @@ pub(super) struct Admission {
 }
 
 impl Admission {
-    /// Launches that are accepted and have not begun.
+    /// Launches that are accepted but not yet started.
     pub fn waiting(&self) -> impl Iterator<Item = &Launch> {
         let gang = self.late_gang.iter().flat_map(|gang| gang.ranks.iter().flatten());
         self.late.iter().chain(self.behind.values()).map(|launch| &**launch).chain(gang)
@@ -51,7 +51,7 @@ impl Starter {
         Ok(self.take_place(launch))
     }
 
-    /// Whether this attempt is new and there is a lease.
+    /// Records the attempt number; returns whether it is new and the lease is valid.
     fn pass_fence(&mut self, launch: &Launch) -> bool {
         let Launch { subtask, attempt, .. } = *launch;
         let fence = self.admission.fences.entry(subtask).or_insert(Attempt(0));
@@ -106,14 +106,14 @@ impl Starter {
         Ok(None)
     }
 
-    /// An attempt is over: the launch that waited for its subtask is next.
+    /// Queues the launch that waited for an older attempt of this subtask to end.
     pub(super) fn on_subtask_free(&mut self, subtask: SubtaskId) {
         if let Some(launch) = self.admission.behind.remove(&subtask) {
             self.admission.late.push_back(launch);
         }
     }
 
-    /// The next waiting launch, unless too many reports are unacknowledged.
+    /// Pops the next deferred launch, unless too many reports are unacknowledged.
     pub(super) fn next_late(&mut self) -> Option<Box<Launch>> {
         while !self.control.is_full() {
             let launch = self.admission.late.pop_front()?;
@@ -124,7 +124,7 @@ impl Starter {
         None
     }
 
-    /// The waiting gang, if it can start.
+    /// Takes the deferred gang, if it can start.
     pub(super) fn next_late_gang(&mut self) -> Option<Box<Gang>> {
         let gang = self.admission.late_gang.as_ref()?;
         let is_busy = gang.ranks.iter().flatten().any(|launch| self.table.key_of(launch.subtask).is_some());

@@ -1,113 +1,112 @@
-//! The state machine of an attempt: states, events, and the acts that follow. The table is in
-//! docs/starter-states.md, and a test compares the two. Nothing here acts: the starter carries out the acts
-//! returned.
+//! The state machine of an attempt: states, events and resulting actions. The starter carries out the actions. The
+//! transition table is in docs/starter-states.md, and a test compares the two.
 
 use super::named_enum::named_enum;
 
 named_enum! {
     State {
-        /// The attempt waits for the end of another, whose lane and cores it takes over.
+        /// The attempt waits for its predecessor to end, and then takes over its rank slot and cores.
         Following = "following",
-        /// As following, but its process exists already, held before its exec: it continues by itself.
+        /// Like `Following`, but the process is prelaunched: it is held before exec and resumes by itself.
         Held = "held",
-        /// A helper thread is choosing the checkpoint to go on from.
+        /// A helper thread is choosing the checkpoint to restart from.
         Picking = "picking",
-        /// Its process is being created, or is about to exec.
+        /// The process is being created, or is about to exec.
         Launching = "launching",
         Running = "running",
-        /// It was signalled; its grace period runs.
+        /// The attempt was signalled, and its grace period is running.
         Stopping = "stopping",
         /// SIGKILL was sent.
         Killing = "killing",
-        /// Its process has ended by itself; processes that it started are left.
+        /// The main process exited by itself; processes that it started are still running.
         Lingering = "lingering",
-        /// It was signalled and its process has ended; others that it started are left.
+        /// The main process ended after a signal; processes that it started are still running.
         Leaving = "leaving",
-        /// Its process has ended; a helper thread looks up its result or checkpoint.
+        /// The process has ended; a helper thread looks up the result or checkpoint.
         Looking = "looking",
-        /// dcrun was told of its end.
+        /// The attempt's end was reported to dcrun.
         Over = "over",
     }
 }
 
 named_enum! {
-    /// What happens to an attempt.
+    /// Input of the attempt state machine.
     Event {
-        /// Its process was created ahead of time, and is held.
+        /// The process was prelaunched and is held before exec.
         Made = "made",
-        /// Its held process could not run on the CPUs it was bound to, and is gone.
+        /// The prelaunched process could not run on the CPUs it was bound to, and is gone.
         Unmade = "unmade",
-        /// The attempt it waited for has ended.
+        /// The predecessor has ended.
         Freed = "freed",
-        /// Its checkpoint is chosen.
+        /// The checkpoint to restart from is chosen.
         Picked = "picked",
         Started = "started",
-        /// It could not be launched.
+        /// The launch failed.
         Refused = "refused",
-        /// The process of its forerunner cannot take it over, and has to end first.
+        /// The predecessor's process cannot take over this attempt, and has to end first.
         Early = "early",
-        /// Its process has finished it, and has taken over its follower.
+        /// A persistent worker has finished this attempt and taken over its successor.
         Passed = "passed",
-        /// dcrun wants it stopped by a signal.
+        /// dcrun asks to stop the attempt with a signal.
         Stop = "stop",
         Kill = "kill",
-        /// Half of the grace period after its signal is over.
+        /// Half of the grace period after the stop signal has passed.
         HalfGraceOver = "half grace over",
-        /// The grace period after its signal is over.
+        /// The grace period after the stop signal has passed.
         GraceOver = "grace over",
-        /// Its process has ended, and nothing that it started is left.
+        /// The process has ended, and left no other processes behind.
         Exited = "exited",
-        /// Its process has ended, and something that it started is left.
+        /// The process has ended, and left other processes behind.
         Left = "left",
-        /// The processes it left behind do no work.
+        /// The leftover processes are idle.
         Idle = "idle",
-        /// The processes it left behind still work, but their grace period is over.
+        /// The leftover processes are still busy, but their grace period has passed.
         Overdue = "overdue",
-        /// Its result or checkpoint was looked up.
+        /// The lookup of the result or checkpoint is complete.
         Found = "found",
     }
 }
 
 named_enum! {
-    /// What the starter has to do.
+    /// Output of the attempt state machine, which the starter carries out.
     Act {
-        /// Pick the checkpoint to go on from.
+        /// Choose the checkpoint to restart from.
         Pick = "pick",
         Launch = "launch",
-        /// Check whether its exec succeeded.
+        /// Check whether the exec succeeded.
         AwaitExec = "await exec",
-        /// Tell dcrun that it runs.
+        /// Report to dcrun that the attempt is running.
         TellStarted = "tell started",
-        /// Send the signal and SIGCONT to its processes; ask it for a checkpoint.
+        /// Send the stop signal and SIGCONT to the attempt's processes, and request a checkpoint.
         Signal = "signal",
         /// Send SIGTERM too, where the first signal was SIGINT.
         Insist = "insist",
         StartGrace = "start grace",
-        /// Send SIGKILL to its group.
+        /// Send SIGKILL to the attempt's process group.
         KillGroup = "kill group",
-        /// Reap its process. The process group's number is not reused as long as the group has a member.
+        /// Reap the main process. The process group ID is not reused as long as the group has a member.
         Reap = "reap",
-        /// Check the processes it left behind every second.
+        /// Check the leftover processes every second.
         Watch = "watch",
-        /// Tell the user which processes it left behind.
+        /// List the idle leftover processes for the user.
         TellIdle = "tell idle",
-        /// Tell the user which processes it left behind; the attempt has failed.
+        /// List the busy leftover processes for the user, and fail the attempt.
         TellOverdue = "tell overdue",
-        /// Reap its process, if that is not done, and kill the processes it left behind.
+        /// Reap the main process if necessary, and kill the leftover processes.
         CleanUp = "clean up",
-        /// Look up its result or checkpoint.
+        /// Look up the attempt's result or checkpoint.
         LookUp = "look up",
-        /// Kill its held process, so that it does not continue.
+        /// Kill the prelaunched process, so that it does not exec.
         Revoke = "revoke",
-        /// Record that it never ran.
+        /// Record that the attempt never ran.
         NoteUnlaunched = "note unlaunched",
-        /// Tell dcrun how it ended, and forget it.
+        /// Report the attempt's end to dcrun, and remove it from the table.
         TellEnded = "tell ended",
     }
 }
 
-/// The next state and its acts. An event that a state does not expect (a late timer, a repeated message from
-/// dcrun) changes nothing.
+/// Returns the next state and the actions to take. An unexpected event (a late timer, a repeated message from dcrun)
+/// changes nothing.
 #[must_use]
 pub fn next(state: State, event: Event) -> (State, &'static [Act]) {
     use Act as A;
@@ -167,19 +166,19 @@ pub fn next(state: State, event: Event) -> (State, &'static [Act]) {
 }
 
 impl State {
-    /// Whether its lane and cores are still in use.
+    /// Whether the attempt still occupies its rank slot and cores.
     #[must_use]
     pub fn holds_cores(self) -> bool {
         !matches!(self, Self::Looking | Self::Over)
     }
 
-    /// Whether dc has signalled it.
+    /// Whether dc has signalled the attempt.
     #[must_use]
     pub fn is_stopped_by_dc(self) -> bool {
         matches!(self, Self::Stopping | Self::Killing | Self::Leaving)
     }
 
-    /// Whether its process has ended, and others that it started have not.
+    /// Whether the main process has ended while processes that it started still run.
     #[must_use]
     pub fn is_left(self) -> bool {
         matches!(self, Self::Lingering | Self::Leaving)

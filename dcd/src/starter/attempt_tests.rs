@@ -1,5 +1,4 @@
-//! Compares the code with the table in docs/starter-states.md: each line is what the code does, and the code
-//! does no more.
+//! Checks that the attempt state machine matches the table in docs/starter-states.md exactly.
 
 use super::*;
 

@@ -1,13 +1,12 @@
-//! When queued messages must be sent. Most of them at once; those that nobody acts on, such as that a rank
-//! has started, may wait a moment to be sent together, so that short ranks do not wake dcrun more than once
-//! each.
+//! Decides when queued messages are flushed. Most are sent at once. Those that nobody acts on, such as a rank's start,
+//! may be delayed and batched, so that a short rank wakes dcrun only once.
 
 use std::time::{Duration, Instant};
 
 /// How long a message may wait to be sent together with others.
 const DELAY_MAX: Duration = Duration::from_millis(2);
 
-/// How urgent the queued bytes of one socket are.
+/// Tracks when the queued bytes of one socket must be flushed.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct Batching {
     urgent: bool,
@@ -22,19 +21,19 @@ impl Batching {
         }
     }
 
-    /// Whether the queued bytes must be sent at once. Those that could not be sent are tried again.
+    /// Whether the queued bytes must be sent at once. Bytes left from an earlier flush are always due.
     #[must_use]
     pub fn is_due(&self, now: Instant) -> bool {
         self.urgent || self.since.is_none_or(|since| now.saturating_duration_since(since) >= DELAY_MAX)
     }
 
-    /// How long they may still wait, if nothing is added.
+    /// Time until the queued bytes are due, if nothing urgent is added.
     #[must_use]
     pub fn wait(&self, now: Instant) -> Option<Duration> {
         self.since.map(|since| (since + DELAY_MAX).saturating_duration_since(now))
     }
 
-    /// The queue was sent, or is stuck until the socket takes more.
+    /// Resets the timer after a flush, even if the socket did not take all bytes.
     pub fn clear(&mut self) {
         *self = Self::default();
     }

@@ -12,13 +12,13 @@ use nix::errno::Errno;
 use nix::unistd::Pid;
 use std::time::{Duration, Instant};
 
-/// The first check after the launch. Ranks shorter than this cost nothing.
+/// Delay from the launch to the first binding check. Shorter ranks are never checked.
 const FIRST_LOOK: Duration = Duration::from_secs(1);
-/// Interval of further checks, spread so that not all ranks are checked in one turn.
+/// Interval of further binding checks. Jitter keeps the ranks from all being checked at once.
 const NEXT_LOOK: Duration = Duration::from_secs(30);
 const SPREAD_MS: u64 = 5000;
 
-/// The first hardware thread of each core among these CPUs. `siblings` gives the CPUs of a CPU's core.
+/// Returns the first hardware thread of each core among `cpus`. `siblings` maps a CPU to all CPUs of its core.
 fn first_threads(cpus: &CpuSet, siblings: impl Fn(u32) -> Option<CpuSet>) -> CpuSet {
     cpus.iter()
         .filter(|cpu| siblings(*cpu).is_none_or(|core| core.and(cpus).iter().all(|it| it >= *cpu)))
@@ -37,15 +37,15 @@ impl Starter {
         }
     }
 
-    /// An attempt was launched: schedules its first check.
+    /// Schedules the first binding check of a launched attempt.
     pub(super) fn want_first_look(&mut self, key: AttemptKey) {
         if let Some(process) = self.table.get(key).and_then(|entry| entry.process) {
             self.timers.set(process.since + FIRST_LOOK, Timer::Look(key));
         }
     }
 
-    /// Handles a refused launch: if none of its CPUs is available any more (removed from the cpuset, or
-    /// offline) it gets all that are allowed. Returns whether to try again.
+    /// Handles a failed launch whose CPUs are all gone (removed from the cpuset, or offline) by binding it to all
+    /// allowed CPUs. Returns whether to retry.
     pub(super) fn maybe_move(&mut self, key: AttemptKey, refused: Refused) -> bool {
         let is_gone = refused.stage == LaunchStage::Affinity && refused.errno == Errno::EINVAL as i32;
         let Some(entry) = self.table.get_mut(key).filter(|_| is_gone) else { return false };
@@ -87,8 +87,9 @@ impl Starter {
     }
 }
 
-/// Where the threads of a process may run, if that differs from its binding. A runtime may bind each thread
-/// to one of the CPUs it was given; but as many threads as cores must not share fewer CPUs than cores.
+/// Returns the CPUs on which a process's threads may run, if they differ from its binding. A runtime may pin each
+/// thread to one of the rank's CPUs; but with at least as many threads as cores, they must not share fewer CPUs than
+/// cores.
 fn elsewhere(pid: Pid, launch: &Launch) -> Option<CpuSet> {
     let threads = std::fs::read_dir(format!("/proc/{pid}/task")).ok()?.flatten();
     let sets: Vec<CpuSet> = threads

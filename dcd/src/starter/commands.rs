@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 const NAME: &[u8] = b"PATH=";
 const PATH_DEFAULT: &[u8] = b"/usr/local/bin:/usr/bin:/bin";
 
-/// The directory of this program's installation, else one that is made in the job's directory.
+/// Returns the directory of Slurm's commands: that of this installation, or else one created in the spool.
 pub fn directory(spool: &Path) -> io::Result<PathBuf> {
     directory_of(&std::env::current_exe()?, spool)
 }
@@ -38,7 +38,7 @@ fn directory_of(program: &Path, spool: &Path) -> io::Result<PathBuf> {
     Ok(made)
 }
 
-/// Puts the directory first in PATH, in place of those of other jobs.
+/// Prepends `directory` to PATH, and removes the command directories of other jobs.
 pub fn add_path(vars: &mut Vec<CString>, directory: &Path) {
     let directory = directory.as_os_str().as_bytes();
     let at = vars.iter().position(|var| var.as_bytes().starts_with(NAME));

@@ -1,5 +1,5 @@
-//! The variables by which other launchers tell a rank about itself, for kernels that know nothing of dc. None
-//! that an MPI would use to connect to a launcher: without those it does not look for one.
+//! The rank variables of other launchers (Slurm, Open MPI, PMI, Flux), for kernels that know nothing of dc. Variables
+//! with which an MPI library connects to a launcher are left out, so that it does not look for one.
 
 use super::env::Var;
 use dc_model::wire::Place;
@@ -12,14 +12,14 @@ const OF_ALL: [&str; 6] = [
     "SLURM_NTASKS",
     "SLURM_STEP_NUM_TASKS",
 ];
-/// The ranks of this node.
+/// Variables with the number of ranks on this node.
 const OF_NODE: [&str; 2] = ["MPI_LOCALNRANKS", "OMPI_COMM_WORLD_LOCAL_SIZE"];
-/// The ranks of each node.
+/// Variables with the number of ranks on each node.
 const OF_NODES: [&str; 2] = ["SLURM_STEP_TASKS_PER_NODE", "SLURM_TASKS_PER_NODE"];
 const NODE: &str = "SLURM_NODEID";
 const NODES: [&str; 3] = ["FLUX_JOB_NNODES", "SLURM_NNODES", "SLURM_STEP_NUM_NODES"];
 const RANK: [&str; 4] = ["FLUX_TASK_RANK", "OMPI_COMM_WORLD_RANK", "PMI_RANK", "SLURM_PROCID"];
-/// The rank's number on its node.
+/// Variables with the node-local rank number.
 const LOCAL: [&str; 5] = [
     "FLUX_TASK_LOCAL_ID",
     "MPI_LOCALRANKID",
@@ -45,13 +45,13 @@ pub(super) fn own(rank: u32, local: u32, cores: u32, nodes: u32) -> Vec<Var> {
     ranks.chain(local_ranks).chain(nodes).chain([(CORES, cores.max(1))]).collect()
 }
 
-/// The ranks of each node as Slurm writes them, such as `2(x3),1`.
+/// Variables with the rank count of each node in Slurm's notation, such as `2(x3),1`.
 pub(super) fn of_nodes(counts: impl IntoIterator<Item = u32>) -> Vec<String> {
     let list = dc_model::slurm::counts(counts);
     OF_NODES.iter().map(|name| format!("{name}={list}")).collect()
 }
 
-/// What differs in a rank of an MPI job, whose nodes are all known. `nodes`: the node of each rank.
+/// Overrides for a rank of an MPI job, whose nodes are all known. `nodes` holds the node of each rank.
 pub(super) fn of_gang(node: u32, local: u32, nodes: &[u32]) -> Vec<String> {
     let mut counts = vec![0; nodes.iter().max().map_or(1, |last| *last as usize + 1)];
     nodes.iter().for_each(|node| counts[*node as usize] += 1);
@@ -62,12 +62,12 @@ pub(super) fn of_gang(node: u32, local: u32, nodes: &[u32]) -> Vec<String> {
     numbers.map(|(name, value)| format!("{name}={value}")).chain(of_nodes(counts.iter().copied())).collect()
 }
 
-/// Whether it is the number of all ranks, or of those on this node.
+/// Whether the variable holds the total or the node-local rank count.
 pub(super) fn is_count(name: &str) -> bool {
     OF_ALL.contains(&name) || OF_NODE.contains(&name)
 }
 
-/// Whether it is one of these variables: the user's own value is left out.
+/// Whether the variable is one of the compatibility variables, which override the user's values.
 pub(super) fn is_any(name: &[u8]) -> bool {
     let lists: [&[&str]; 7] = [&OF_ALL, &OF_NODE, &OF_NODES, &NODES, &RANK, &LOCAL, &[NODE, CORES]];
     lists.into_iter().flatten().any(|own| own.as_bytes() == name)

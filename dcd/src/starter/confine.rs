@@ -18,13 +18,13 @@ pub struct Confinement {
 }
 
 impl Confinement {
-    /// The limit of a rank's memory; 0: none.
+    /// The memory limit of a rank; 0 means no limit.
     fn mem_bytes(&self, launch: &Launch) -> u64 {
         let own = launch.resources.mem_bytes;
         if self.host.enforced.memory && own > 0 { own } else { self.host.step_bytes }
     }
 
-    /// A group for a process beside `count` ranks, which have `all` together.
+    /// Creates a cgroup for an extra process next to `count` ranks, whose combined resources are `all`.
     pub(super) fn group_beside(&mut self, all: &Launch, count: u64) -> std::io::Result<RankGroup> {
         let limits = self.limits(all);
         let shared = limits.mem_bytes.saturating_mul(count);
@@ -46,7 +46,7 @@ impl Confinement {
 }
 
 impl Starter {
-    /// The job is known: finds out where its ranks' groups can be made.
+    /// Determines where the ranks' cgroups can be created. Called once the job is known.
     pub(super) fn begin_confinement(&mut self, hello: &Hello) {
         let wanted = Enforced { scripts: hello.host.step_bytes > 0, ..hello.host.enforced };
         if wanted == Enforced::default() {
@@ -78,7 +78,7 @@ impl Starter {
         self.confinement = Some(Confinement { groups, host: hello.host.clone(), has_failed: false });
     }
 
-    /// Gets the group that the attempt's process is to enter. If there is none, it runs without.
+    /// Acquires the cgroup for the attempt's process. On failure the process runs without one.
     pub(super) fn confine(&mut self, key: AttemptKey) {
         let (Some(confinement), Some(entry)) = (&mut self.confinement, self.table.get_mut(key)) else {
             return;
@@ -97,7 +97,7 @@ impl Starter {
         entry.group = group.ok();
     }
 
-    /// The attempt's processes have ended.
+    /// Releases the cgroup of an attempt whose processes have ended.
     pub(super) fn release_group(&mut self, key: AttemptKey) {
         let (Some(confinement), Some(entry)) = (&mut self.confinement, self.table.get_mut(key)) else {
             return;
@@ -109,8 +109,8 @@ impl Starter {
         }
     }
 
-    /// Whether the attempt's process must not be made ahead. Until its exec it shares the starter's memory, so an
-    /// OOM kill in its group would kill the starter too.
+    /// Whether the attempt has a memory limit, which rules out prelaunching: until exec the process shares the
+    /// starter's memory, so an OOM kill in its cgroup would kill the starter too.
     pub(super) fn has_memory_limit(&self, key: AttemptKey) -> bool {
         self.confinement
             .as_ref()

@@ -1,4 +1,4 @@
-//! A rank's three streams, made before its launch: pipes, files, or nothing.
+//! Sets up a rank's stdin, stdout and stderr before its launch: pipes, files or /dev/null.
 
 use super::Starter;
 use super::attempt::State;
@@ -27,7 +27,7 @@ pub struct RankEnds {
     /// The rank's standard input; `None`: the starter's, which is /dev/null.
     stdin: Option<OwnedFd>,
     stdout: OwnedFd,
-    /// None: the same as standard output.
+    /// The rank's standard error; `None` if it shares standard output.
     stderr: Option<OwnedFd>,
     pub streams: [Option<StreamKey>; 2],
     /// The files that the rank writes directly.
@@ -51,7 +51,7 @@ impl RankEnds {
     }
 }
 
-/// Why the streams cannot be made.
+/// Why a rank's streams could not be set up.
 enum Trouble {
     Pipes(Errno),
     File(FileTrouble),
@@ -71,7 +71,7 @@ impl From<FileTrouble> for Trouble {
 }
 
 impl Starter {
-    /// Makes the streams of an attempt. If one fails, the others are undone.
+    /// Sets up the streams of an attempt. If one fails, the others are closed again.
     pub(super) fn connect(&mut self, key: AttemptKey) -> Result<RankEnds, Refused> {
         let mut streams = [None; 2];
         match self.try_connect(key, &mut streams) {
@@ -94,7 +94,7 @@ impl Starter {
         }
     }
 
-    /// Forgets the streams of a rank that never ran. Pipes that are drained end by themselves.
+    /// Discards the streams of a rank that never ran. Drain threads end by themselves.
     pub(super) fn disconnect(&mut self, key: AttemptKey, streams: [Option<StreamKey>; 2]) {
         self.streams.discard(streams);
         let _ = self.feeds.end(key);
@@ -165,14 +165,14 @@ impl Starter {
         Ok(RankEnds { stdin, stdout, stderr, streams: *streams, own })
     }
 
-    /// The rank runs: asks dcrun for its first input.
+    /// Asks dcrun for the first input of a rank that has started.
     pub(super) fn want_first_input(&mut self, key: AttemptKey) {
         if self.feeds.holds(key) {
             self.on_hungry(key, 0);
         }
     }
 
-    /// The rank has read all its input: asks dcrun for more.
+    /// Asks dcrun for more input once the rank has read all that it had.
     pub(super) fn on_hungry(&mut self, key: AttemptKey, at: u64) {
         let is_fed = self.feeds.holds(key);
         let Some(entry) = self.table.get_mut(key).filter(|_| is_fed) else { return };
@@ -181,7 +181,7 @@ impl Starter {
         self.control.tell(&FromStarter::WantInput { subtask, attempt, at, room: INPUT_BYTES_MAX });
     }
 
-    /// The rank has ended: tells dcrun how much input it has read, since the rest goes to another rank.
+    /// Reports to dcrun how much input an ended rank has read, since the rest goes to another rank.
     pub(super) fn end_input(&mut self, key: AttemptKey) {
         let Some(at) = self.feeds.end(key).filter(|_| !self.is_serving()) else { return };
         let Some(entry) = self.table.get(key) else { return };
@@ -191,7 +191,7 @@ impl Starter {
 
     /// Passes a piece of standard input on to an attempt.
     pub(super) fn on_input(&mut self, key: AttemptKey, at: u64, bytes: Vec<u8>, then: InputThen) {
-        // An answer to another request, or a repeated one.
+        // Replies to another request, and duplicates, are ignored.
         let is_wanted = |entry: &mut Entry| entry.wants_input_at.take_if(|wanted| *wanted == at).is_some();
         if !self.table.get_mut(key).is_some_and(is_wanted) {
             return;
@@ -216,8 +216,8 @@ impl Starter {
         }
     }
 
-    /// A while after the rank's end its output is not completely written. A disk that hangs is waited for,
-    /// unless the attempt is to be stopped.
+    /// Handles output that is still unwritten some time after the rank's end. A hanging disk is waited for, unless the
+    /// attempt is being stopped.
     pub(super) fn on_drains_over(&mut self, key: AttemptKey, now: Instant) {
         let is_news = self.drains.on_time_over(key);
         let Some(entry) = self.table.get(key) else { return };
@@ -242,7 +242,7 @@ impl Starter {
         }
     }
 
-    /// dcrun wants to stop an attempt that has ended, but waits for a disk.
+    /// Limits the wait for the disk when dcrun stops an attempt that has ended but is still being drained.
     pub(super) fn on_stop_while_drained(&mut self, key: AttemptKey) {
         let waits = self.table.get(key).is_some_and(|entry| entry.state == State::Looking);
         if waits && self.drains.holds(key) {
@@ -250,7 +250,7 @@ impl Starter {
         }
     }
 
-    /// A stream of an attempt failed: kills the attempt, which has failed.
+    /// Kills and fails an attempt after an error on one of its streams.
     pub(super) fn on_stream_failed(&mut self, key: AttemptKey, failed: Failed) {
         self.control.notice(failed.text);
         let Some(entry) = self.table.get_mut(key) else { return };

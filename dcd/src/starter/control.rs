@@ -1,4 +1,4 @@
-//! The control socket: receives orders from dcrun or dcd, and sends reports, which are numbered and kept until
+//! The control socket: receives commands from dcrun or dcd, and sends reports, which are numbered and retained until
 //! they are acknowledged.
 
 use super::batching::Batching;
@@ -45,7 +45,7 @@ impl Control {
         }
     }
 
-    /// Reads once what the socket has, without blocking.
+    /// Performs one non-blocking read from the socket.
     pub fn receive(&mut self) -> Result<(), Gone> {
         let Some(socket) = &self.socket else { return Ok(()) };
         match recv(socket.as_raw_fd(), &mut self.scratch, MsgFlags::MSG_DONTWAIT) {
@@ -72,7 +72,7 @@ impl Control {
         self.put(message, None);
     }
 
-    /// Queues the message of an attempt's end.
+    /// Queues the report of an attempt's end.
     pub fn tell_end(&mut self, message: &FromStarter, whose: Known) {
         self.put(message, Some(whose));
     }
@@ -94,7 +94,7 @@ impl Control {
         self.tell(&FromStarter::Notice { text: text.into() });
     }
 
-    /// How urgent the queued bytes are.
+    /// The flush timing of the queued bytes.
     #[must_use]
     pub fn batching(&self) -> Batching {
         self.batching
@@ -159,7 +159,7 @@ impl Control {
         self.batching.add(true);
     }
 
-    /// Sends all kept reports again.
+    /// Resends all unacknowledged reports.
     pub fn repeat(&mut self) {
         for frame in self.ledger.frames() {
             self.waiting.extend(frame);
@@ -167,7 +167,7 @@ impl Control {
         self.batching.add(true);
     }
 
-    /// Sends the end of this attempt again, if it is kept.
+    /// Resends the report of this attempt's end, if it is still unacknowledged.
     pub fn repeat_end(&mut self, subtask: SubtaskId, attempt: Attempt) {
         if let Some(frame) = self.ledger.end_of(subtask, attempt) {
             self.waiting.extend_from_slice(frame);
@@ -189,7 +189,7 @@ impl Control {
         self.owed = self.socket.is_some().then_some(fd);
     }
 
-    /// Reports up to this number are acknowledged.
+    /// Handles the acknowledgement of all reports up to `seq`.
     pub fn on_ack(&mut self, seq: u64) -> Result<(), NeverTold> {
         if let Some(lost) = self.ledger.ack(seq)? {
             self.notice(format!("{lost} lines of this node were lost: dcrun did not read them for too long"));

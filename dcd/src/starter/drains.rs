@@ -28,7 +28,7 @@ const STACK_BYTES: usize = 256 << 10;
 pub struct Failed {
     pub stage: LaunchStage,
     pub errno: i32,
-    /// The line for the user.
+    /// The message for the user.
     pub text: String,
 }
 
@@ -41,7 +41,7 @@ impl From<FileTrouble> for Failed {
 /// The destination of a drained stream.
 #[derive(Debug)]
 pub enum Into {
-    /// A file shared with other streams; this line is written first.
+    /// A file shared with other streams, and an optional marker line to write first.
     File(Arc<SharedFile>, Option<String>),
     Result(Writer, Results),
 }
@@ -55,7 +55,7 @@ struct Drain {
     rank: Rank,
     stderr: bool,
     lines: Option<Lines>,
-    /// Set when the time for processes that still hold the pipe is over: bytes still to be read.
+    /// Bytes still to read. Set once the timeout for processes that hold the pipe open has expired.
     owed_bytes: Option<usize>,
     /// The pipe was closed while a process could still write to it.
     is_cut: bool,
@@ -64,7 +64,7 @@ struct Drain {
 #[derive(Debug)]
 struct Held {
     bell: Arc<EventFd>,
-    /// Set for a stream that becomes the result, as long as it is read.
+    /// The pipe of a stream that becomes the result, as long as it is being read.
     result_pipe: Option<Weak<OwnedFd>>,
     commits: Sender<bool>,
     rung: bool,
@@ -74,7 +74,7 @@ struct Held {
 #[derive(Debug, Default)]
 pub struct Drains {
     held: HashMap<AttemptKey, (usize, Vec<Held>)>,
-    /// How many attempts may give up their cores while their results are synced.
+    /// How many attempts may release their cores while their results are synced.
     vacated_max: usize,
     vacated: HashSet<AttemptKey>,
     /// Attempts that keep their cores until fewer results are being synced.
@@ -82,7 +82,7 @@ pub struct Drains {
 }
 
 impl Drains {
-    /// Starts to drain a pipe of an attempt; [`Answer::Drained`] follows at its end.
+    /// Starts a thread that drains a pipe of an attempt; it sends [`HelperEvent::Drained`] at the end.
     ///
     /// # Errors
     /// When no thread or descriptor is available.
@@ -127,13 +127,13 @@ impl Drains {
         Ok(())
     }
 
-    /// Sets how many attempts may give up their cores while their results are synced.
+    /// Sets how many attempts may release their cores while their results are synced.
     pub fn set_vacated_max(&mut self, most: usize) {
         self.vacated_max = most;
     }
 
-    /// Whether an ended attempt gives up its cores at once, before its result is synced. If too many do, it
-    /// is queued for [`Drains::next_vacated`].
+    /// Returns whether an ended attempt may release its cores before its result is synced. If too many have, it is
+    /// queued for [`OutputDrains::next_early_release`].
     pub fn may_vacate(&mut self, key: AttemptKey) -> bool {
         let has_result = |(_, held): &(usize, Vec<Held>)| held.iter().any(|held| held.result_pipe.is_some());
         if !self.held.get(&key).is_some_and(has_result) {
@@ -146,7 +146,7 @@ impl Drains {
         self.vacated.insert(key)
     }
 
-    /// The next queued attempt that may give up its cores.
+    /// Pops the next queued attempt that may release its cores.
     pub fn next_vacated(&mut self) -> Option<AttemptKey> {
         if self.vacated.len() >= self.vacated_max {
             return None;
@@ -165,7 +165,7 @@ impl Drains {
         self.held.is_empty()
     }
 
-    /// Whether a stream of this attempt is still drained.
+    /// Whether a stream of this attempt is still being drained.
     #[must_use]
     pub fn holds(&self, key: AttemptKey) -> bool {
         self.held.contains_key(&key)
@@ -181,7 +181,7 @@ impl Drains {
         })
     }
 
-    /// One of an attempt's streams is drained; returns whether it was the last.
+    /// Records that one stream of an attempt is drained; returns whether it was the last.
     pub fn on_drained(&mut self, key: AttemptKey) -> bool {
         let Some((left, _)) = self.held.get_mut(&key) else { return false };
         *left -= 1;
@@ -192,7 +192,7 @@ impl Drains {
         is_last
     }
 
-    /// The rank has ended; `counts` tells whether its output may become the result.
+    /// Notifies the drain threads of the rank's end; `counts` says whether the output may become the result.
     pub fn on_rank_ended(&self, key: AttemptKey, counts: bool) {
         for held in self.held.get(&key).iter().flat_map(|(_, held)| held) {
             // Fails if the thread has ended, which needs no answer any more.
@@ -200,7 +200,7 @@ impl Drains {
         }
     }
 
-    /// The time for processes that still hold its pipes is over; returns false if that was said before.
+    /// Stops waiting for processes that still hold the attempt's pipes open; returns false if that was done before.
     pub fn on_time_over(&mut self, key: AttemptKey) -> bool {
         let Some((_, held)) = self.held.get_mut(&key) else { return false };
         let mut is_news = false;
@@ -217,7 +217,7 @@ impl Drains {
         self.held.remove(&key).is_some()
     }
 
-    /// All ranks were killed: no output counts as a result any more.
+    /// Discards all pending results after all ranks were killed.
     pub fn on_all_ended(&self) {
         self.held.keys().for_each(|key| self.on_rank_ended(*key, false));
     }
@@ -254,7 +254,7 @@ impl Drain {
         }
     }
 
-    /// Waits for bytes; `None` at the end.
+    /// Blocks until bytes are read; returns `None` at the end of the stream.
     fn next(&mut self, scratch: &mut [u8]) -> Option<usize> {
         loop {
             if self.owed_bytes.is_none() {

@@ -1,4 +1,4 @@
-//! The end of the starter: every rank and all its descendants are killed, however they have hidden.
+//! Shutdown of the starter: kills every rank and all its descendants, even those that have detached.
 
 use super::Starter;
 use super::lookups::Answer;
@@ -18,7 +18,7 @@ impl Starter {
     /// Kills everything that runs. Returns whether no process of the job is left: one that is stuck in the
     /// kernel (on a disk that hangs) has its SIGKILL pending.
     pub(super) fn kill_all(&mut self) -> bool {
-        // Whole groups first: most of what runs is in them.
+        // Process groups are killed first: they contain most processes.
         for process in
             self.table.values().filter_map(|entry| entry.process.filter(|_| entry.report.is_none()))
         {
@@ -32,7 +32,7 @@ impl Starter {
         is_all_gone
     }
 
-    /// Output of killed ranks is still written to their files.
+    /// Waits briefly until the output of killed ranks is written to their files.
     pub(super) fn finish_files(&mut self) {
         self.drains.on_all_ended();
         let end = Instant::now() + LAST_WORDS;
@@ -49,7 +49,7 @@ impl Starter {
         }
     }
 
-    /// Tells dcrun of the ends of all that was killed, if it still listens.
+    /// Reports all killed attempts to dcrun, if it still listens.
     pub(super) fn tell_all_killed(&mut self) {
         self.finish_files();
         for mut entry in self.table.drain() {

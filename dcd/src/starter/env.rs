@@ -40,20 +40,20 @@ const OWN: &[&str] = &[
     "DC_WATCHES_LAUNCHERS",
 ];
 
-/// A variable with a number.
+/// An environment variable with a numeric value.
 pub(super) type Var = (&'static str, u32);
 
-/// The checkpoints that a rank is told of.
+/// The checkpoint from which a rank restarts, as passed in its environment.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Origin {
-    /// The checkpoint to continue from.
+    /// The checkpoint to restart from.
     pub from: Restart,
     pub path: PathBuf,
     /// The file of the previous checkpoint.
     pub older: Option<PathBuf>,
 }
 
-/// The job's data for the environment of all ranks on this node.
+/// The job-wide inputs to the environment of the ranks on this node.
 #[derive(Debug)]
 pub struct Environment {
     shared: Vec<CString>,
@@ -63,12 +63,12 @@ pub struct Environment {
     /// Whether other launchers' variables are set too.
     compat: bool,
     host: Host,
-    /// The user's own selection of GPUs, by all runtimes' variables, for ranks that are given none.
+    /// The user's own GPU selection variables, of any runtime. Passed to ranks that are assigned no GPU.
     selection: Vec<CString>,
 }
 
 impl Environment {
-    /// From dcrun's Hello; `allowed` is what an unbound rank may use.
+    /// Builds the environment from dcrun's `Hello`; `allowed` are the CPUs that an unbound rank may use.
     ///
     /// # Errors
     /// When a string holds a zero byte.
@@ -139,12 +139,12 @@ impl Environment {
         super::commands::add_path(&mut self.shared, directory);
     }
 
-    /// Lets ranks measure their time outside MPI; the error is a line for the user.
+    /// Preloads the library that measures time outside MPI; the error is a message for the user.
     pub fn add_mpi_time(&mut self) -> Result<(), String> {
         super::mpi_time::preload(&mut self.shared)
     }
 
-    /// Sets the number of ranks, here and in all: an MPI job may begin again with another number.
+    /// Sets the local and the total rank count: an MPI job may restart with another size.
     pub fn set_ranks(&mut self, ranks: u32) {
         for var in &mut self.shared {
             let name = var.to_str().ok().and_then(|text| text.split_once('=')).map_or("", |(name, _)| name);
@@ -172,7 +172,7 @@ impl Environment {
         self.compat
     }
 
-    /// The part shared by all ranks.
+    /// The variables shared by all ranks.
     #[must_use]
     pub fn shared(&self) -> &[CString] {
         &self.shared
@@ -196,7 +196,7 @@ impl Environment {
         let among =
             |all: &[&str]| gpus.iter().filter_map(|gpu| all.get(*gpu).copied()).collect::<Vec<_>>().join(",");
         let ids: Vec<&str> = self.host.gpus.iter().map(|gpu| &*gpu.id).collect();
-        // The other variables are left out: a runtime would apply them to what the first has left.
+        // The other selection variables are omitted: a runtime would apply them on top of the first.
         if self.host.hides_gpus || !among(&ids).is_empty() {
             // Intel's cards are known by number only.
             let outer = self.selection.iter().find_map(|var| value(var, INTEL_SELECTOR));
@@ -212,7 +212,7 @@ impl Environment {
         Ok(())
     }
 
-    /// The part of one launch; `local` is the number of its lane on this node.
+    /// Builds the variables of one launch; `local` is its node-local rank number.
     ///
     /// # Errors
     /// When a path holds a zero byte.
@@ -267,7 +267,7 @@ impl Environment {
     }
 }
 
-/// A variable whose value is a path.
+/// Builds the variable `name=path`.
 pub(super) fn of_path(name: &str, path: &Path) -> Option<CString> {
     CString::new([name.as_bytes(), b"=", path.as_os_str().as_bytes()].concat()).ok()
 }

@@ -1,4 +1,4 @@
-//! What a rank finds in its environment, variable by variable.
+//! Tests of the variables in a rank's environment.
 
 use super::*;
 use dc_model::{Attempt, Block, JobUuid, Rank, SubtaskId};

@@ -1,11 +1,11 @@
-//! Room for open files: where their limit is too low for all ranks at once, the others wait for their turn.
+//! Defers launches when the limit on open files is too low to run all ranks at once.
 
 use super::Starter;
 use super::attempt::Event;
 use super::table::AttemptKey;
 use std::collections::VecDeque;
 
-/// The attempts that wait for the end of any other.
+/// Attempts that wait until another attempt ends and frees descriptors.
 #[derive(Debug, Default)]
 pub struct Waiting {
     keys: VecDeque<AttemptKey>,
@@ -13,7 +13,7 @@ pub struct Waiting {
 }
 
 impl Waiting {
-    /// Whether this attempt was the last to be put off.
+    /// Whether this attempt was the last to be deferred.
     pub fn has_last(&self, key: AttemptKey) -> bool {
         self.keys.back() == Some(&key)
     }
@@ -27,7 +27,7 @@ impl Starter {
             || self.table.values().filter(|entry| entry.process.is_some()).take(most).count() < most
     }
 
-    /// Puts a launch off; it goes back to being picked for.
+    /// Defers a launch; the attempt returns to the `Picking` state.
     pub(super) fn put_off(&mut self, key: AttemptKey) -> Event {
         self.waiting.keys.push_back(key);
         if !std::mem::replace(&mut self.waiting.is_told, true)
@@ -41,7 +41,7 @@ impl Starter {
         Event::Unmade
     }
 
-    /// Launches attempts that were put off, as far as others have ended.
+    /// Launches deferred attempts as far as descriptors are free.
     pub(super) fn launch_waiting(&mut self) {
         while !self.waiting.keys.is_empty()
             && self.has_room()

@@ -2,8 +2,8 @@
 //! and asks for more when the rank has read them. A rank that does not read blocks no other; one that has
 //! closed its input gets no more.
 //!
-//! How much a rank has read is known to the byte, so that dcrun can pass the rest to the next reader of its
-//! standard input; but a rank that has read a lot is sent more ahead.
+//! The number of bytes that a rank has read is tracked exactly, so that dcrun can pass the rest to the next reader.
+//! Only a rank that has read a lot gets read-ahead.
 
 use super::lookups::{Answer, Answers};
 use super::table::AttemptKey;
@@ -24,7 +24,7 @@ const EXACT_BYTES: u64 = 1 << 20;
 const LARGE_PIPE_BYTES: usize = 64 << 10;
 const STACK_BYTES: usize = 128 << 10;
 
-/// All fed ranks. Closing a feed's channel ends its input.
+/// The stdin feeds of all ranks. Closing a feed's channel ends its input.
 #[derive(Debug, Default)]
 pub struct Feeds {
     feeds: HashMap<AttemptKey, (Sender<Vec<u8>>, Arc<Pipe>)>,
@@ -47,7 +47,7 @@ impl Pipe {
         let was_exact = *written < EXACT_BYTES;
         *written += count as u64;
         if was_exact && *written >= EXACT_BYTES {
-            // If that is refused, the small pipe does as well.
+            // If resizing fails, the small pipe works too.
             let _ = fcntl(&self.end, FcntlArg::F_SETPIPE_SZ(LARGE_PIPE_BYTES as i32));
         }
         Ok(count)
@@ -69,13 +69,13 @@ impl Pipe {
 }
 
 impl Feeds {
-    /// Creates the pipe for an attempt; returns the read end. [`Answer::Hungry`] follows when all is read.
+    /// Creates an attempt's stdin pipe; returns the read end. [`HelperEvent::InputConsumed`] follows when all is read.
     ///
     /// # Errors
     /// When no thread or descriptor is available.
     pub fn start(&mut self, key: AttemptKey, answers: Answers) -> nix::Result<OwnedFd> {
         let (read, end) = pipe2(OFlag::O_CLOEXEC)?;
-        // A larger one would only make the count of what is read less exact.
+        // A larger pipe would only make the count of bytes read less exact.
         let _ = fcntl(&end, FcntlArg::F_SETPIPE_SZ(PIPE_BYTES as i32));
         fcntl(&end, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
         let pipe = Arc::new(Pipe { end, written: Mutex::new(0) });
@@ -86,7 +86,7 @@ impl Feeds {
         Ok(read)
     }
 
-    /// Whether this attempt is fed.
+    /// Whether this attempt's stdin comes from dcrun.
     #[must_use]
     pub fn holds(&self, key: AttemptKey) -> bool {
         self.feeds.contains_key(&key)
@@ -116,7 +116,7 @@ fn run(key: AttemptKey, pipe: &Pipe, pieces: &Receiver<Vec<u8>>, answers: &Answe
                 Err(Errno::EAGAIN) => {
                     let _ = pipe.wait(); // Writing tells whether it is read.
                 }
-                // The rank has closed its input, as it may.
+                // The rank has closed its input, which is no error.
                 Err(_) => return,
             }
         }

@@ -17,14 +17,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 /// This node's state of a file that other nodes write too.
 #[derive(Debug)]
 pub struct FileLock {
-    /// The same file, for reading its last byte; `None` if it may not be read.
+    /// A read handle of the file, to check its last byte; `None` without read permission.
     reader: Option<File>,
     /// If the file was last written before this, it is an earlier job's and is truncated; 0: already checked.
     since_ns: u64,
-    /// The file's length after this node's last turn; `None` before the first.
+    /// The file's length after this node's last write; `None` before the first.
     len: Option<i64>,
     lockless: Option<Errno>,
-    /// Whether the user was told that locks fail, for any file.
+    /// Whether the user was warned that locking fails, for any file.
     is_told: Arc<AtomicBool>,
 }
 
@@ -40,7 +40,7 @@ impl FileLock {
         self.since_ns > 0
     }
 
-    /// Why the lock failed, unless the user was told already.
+    /// Returns the lock error, unless the user was already warned.
     #[must_use]
     pub fn trouble(&self) -> Option<Errno> {
         self.lockless.filter(|_| !self.is_told.swap(true, Ordering::Relaxed))
@@ -50,14 +50,14 @@ impl FileLock {
     /// first, if other nodes have written.
     ///
     /// # Errors
-    /// Those of `write`, and of looking at the file.
+    /// Errors of `write` and of inspecting the file.
     pub fn take(
         &mut self,
         fd: &OwnedFd,
         cursor: &mut Cursor,
         write: impl FnOnce(&mut Cursor) -> nix::Result<usize>,
     ) -> nix::Result<()> {
-        // Without a lock it writes anyway: mostly no two nodes write at the same moment.
+        // If locking fails, write anyway: two nodes rarely write at the same moment.
         self.lockless = lock(fd, libc::F_WRLCK).err();
         let written = self.look(fd, cursor).and_then(|len| Ok(len + write(cursor)? as i64));
         self.len = written.ok();
@@ -65,7 +65,7 @@ impl FileLock {
         written.map(drop)
     }
 
-    /// The file's length. Truncates it if it is from an earlier job.
+    /// Returns the file's length, after truncating it if it is from an earlier job.
     fn look(&mut self, fd: &OwnedFd, cursor: &mut Cursor) -> nix::Result<i64> {
         let stat = fstat(fd)?;
         if is_older(&stat, std::mem::take(&mut self.since_ns)) {
@@ -98,7 +98,7 @@ mod tests {
     use std::io::{Seek, SeekFrom};
     use std::path::Path;
 
-    /// Like another node: a separate open file. Without O_APPEND (as over NFS) only the lock separates
+    /// Opens the file separately, as another node would. Without O_APPEND (as over NFS) only the lock separates
     /// writers.
     fn open(path: &Path, since_ns: u64) -> (FileLock, OwnedFd) {
         let file = File::options().read(true).write(true).open(path).unwrap();

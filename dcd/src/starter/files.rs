@@ -26,7 +26,7 @@ use std::sync::{Arc, Weak};
 /// A file that could not be opened or written.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FileTrouble {
-    /// The line for the user.
+    /// The message for the user.
     pub text: String,
     pub errno: Errno,
 }
@@ -47,14 +47,13 @@ pub struct OwnFile {
 }
 
 impl OwnFile {
-    /// Another descriptor of the same open file.
+    /// Duplicates the descriptor.
     pub fn share(&self) -> nix::Result<OwnedFd> {
         self.fd.try_clone().map_err(|e| Errno::from_raw(e.raw_os_error().unwrap_or(0)))
     }
 
-    /// Whether there is still room after the file's end: if not, the rank's last writes may have failed, and
-    /// it may have ignored that. The allocated room is not given back: others may be writing there by now,
-    /// and their output would be lost.
+    /// Checks that the disk has space beyond the file's end: if not, the rank may have ignored failed writes. The
+    /// allocated space is not freed, because others may be writing there by now, and their output would be lost.
     pub fn check_room(&self) -> Result<(), FileTrouble> {
         let Ok(stat) = fstat(&self.fd) else { return Ok(()) };
         if kind(stat.st_mode) != SFlag::S_IFREG {
@@ -72,7 +71,7 @@ impl OwnFile {
 #[derive(Clone, Debug)]
 pub enum Opened {
     Own(Arc<OwnFile>),
-    /// A file that other ranks write too, and the line to begin with, which may have to wait for them.
+    /// A file that other ranks write too, and a marker line to write first, which may have to wait for them.
     Shared(Arc<SharedFile>, Option<String>),
 }
 
@@ -81,7 +80,7 @@ pub enum Opened {
 enum Old {
     Stays,
     Goes,
-    /// Removed if it was last written before this, in ns since 1970.
+    /// Truncate the file if it was last written before this time, in ns since 1970.
     GoesBefore(u64),
 }
 
@@ -104,10 +103,10 @@ pub struct Files {
     is_in_cluster: bool,
     mode: Option<OpenMode>,
     is_script: bool,
-    /// Names without a subtask in them that this starter has opened: one, or one per lane.
+    /// File names without a subtask number that this starter has opened: one, or one per rank slot.
     seen: HashSet<Vec<u8>>,
     shared: HashMap<Vec<u8>, Weak<SharedFile>>,
-    /// Whether the user was told that files cannot be locked.
+    /// Whether the user was warned that files cannot be locked.
     is_lockless_told: Arc<AtomicBool>,
 }
 
@@ -198,7 +197,7 @@ impl Files {
     /// Opens the file of an output stream for an attempt.
     ///
     /// # Errors
-    /// When it cannot be opened, or its first line not be written.
+    /// When the file cannot be opened, or its marker line cannot be written.
     pub fn open(&mut self, stderr: bool, launch: &Launch, is_first_run: bool) -> Result<Opened, FileTrouble> {
         let nameless = || FileTrouble::new("use the pattern", b"", Errno::EINVAL);
         let pattern = if stderr { &self.stderr } else { &self.stdout };
@@ -237,7 +236,7 @@ impl Files {
         Ok(opened)
     }
 
-    /// Returns the open file of this name, or opens it: also when it must be truncated.
+    /// Returns the already open file of this name, or opens it. A file to be truncated is always reopened.
     fn open_shared(&mut self, name: &[u8], old: Old, is_nodes: bool) -> Result<Arc<SharedFile>, FileTrouble> {
         if let Some(file) = self.shared.get(name).and_then(Weak::upgrade).filter(|_| old != Old::Goes) {
             return Ok(file);
@@ -303,8 +302,8 @@ fn waits(fd: &OwnedFd, name: &[u8]) -> Result<(), FileTrouble> {
     set.map(drop).map_err(|errno| FileTrouble::new("open", name, errno))
 }
 
-/// Opens a file for a rank to write directly, after a line of dc's own. If a named pipe is full the line is
-/// left out, so as not to wait for the pipe's reader.
+/// Opens a file for a rank to write directly, and writes dc's marker line. If a named pipe is full the marker is
+/// omitted, so as not to wait for its reader.
 fn open_own(name: &[u8], old: Old, mark: Option<&str>) -> Result<OwnFile, FileTrouble> {
     let fd = open_for_writing(name, old == Old::Goes)?;
     if let Old::GoesBefore(since_ns) = old
@@ -353,7 +352,7 @@ fn open_for_reading(name: &[u8], offset: u64) -> Result<OwnedFd, FileTrouble> {
     match kind(fstat(&fd).map_err(failed)?.st_mode) {
         SFlag::S_IFREG | SFlag::S_IFCHR | SFlag::S_IFBLK => {}
         SFlag::S_IFDIR => return Err(failed(Errno::EISDIR)),
-        // In a pipe, what another attempt has read is gone.
+        // Pipes are rejected: the bytes that an earlier attempt has read would be lost.
         _ => return Err(failed(Errno::ESPIPE)),
     }
     fcntl(&fd, FcntlArg::F_SETFL(OFlag::empty())).map_err(failed)?;

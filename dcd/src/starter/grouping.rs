@@ -11,13 +11,13 @@ use std::collections::HashSet;
 use std::os::unix::ffi::OsStrExt;
 use std::time::{Duration, Instant};
 
-/// How long a job must have lasted.
+/// How long a job must have run before its cgroup is created.
 const LASTING: Duration = Duration::from_secs(1);
 /// Rounds of moving new processes into the group, until there are none.
 const LOOKS_MAX: usize = 64;
 
 impl Starter {
-    /// The job is known: schedules the creation of its group.
+    /// Schedules the creation of the job's cgroup. Called once the job is known.
     pub(super) fn want_group(&mut self) {
         // A process is in one group of a hierarchy: the ranks' own groups take the place of this one.
         if self.confinement.as_ref().is_some_and(|confinement| confinement.groups.is_v2()) {
@@ -55,7 +55,7 @@ impl Starter {
             // Fails if the process has ended meanwhile.
             strange.into_iter().for_each(|pid| drop(group.take(pid)));
         }
-        // Recorded only when everything is in the group: whoever finds the note looks nowhere else.
+        // Recorded only when all processes are in the cgroup: cleanup that finds this record looks nowhere else.
         if let Some(serve) = &self.serve {
             serve.note_group(&dir);
         }

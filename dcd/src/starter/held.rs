@@ -1,6 +1,5 @@
-//! Processes that are created ahead and held before their exec: each continues by itself when the one it
-//! follows has ended, so that its core is idle only for the time of a wake-up. The starter learns of that
-//! afterwards.
+//! Prelaunched processes, which are created early and held before exec. Each resumes by itself when its predecessor
+//! ends, so that the core is idle only for one wake-up. The starter notices that afterwards.
 
 use super::Starter;
 use super::attempt::{Event, State};
@@ -13,17 +12,17 @@ use nix::libc::SIGKILL;
 use nix::unistd::Pid;
 use std::time::Instant;
 
-/// How the end of a process is to be handled.
+/// How to handle the exit of a process that may have been prelaunched.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Settled {
-    /// As a rank's end.
+    /// Handle the exit as a rank's end.
     Exited,
-    /// Not at all: the process never became a rank.
+    /// Nothing is left to do: the process never became a rank.
     Over,
 }
 
 impl Starter {
-    /// Creates the attempt's process ahead. If that fails, the attempt is launched when its turn comes.
+    /// Prelaunches the attempt's process. If that fails, the attempt is launched normally when its turn comes.
     pub(super) fn try_hold(&mut self, key: AttemptKey, forerunner: Pid) -> bool {
         // Later attempts have to pick a checkpoint first.
         if self.table.get(key).is_none_or(|entry| entry.launch.attempt > Attempt(1)) || !self.has_room() {
@@ -48,7 +47,7 @@ impl Starter {
         true
     }
 
-    /// Before a stop: keeps a held process from its exec, or notes that it has continued already.
+    /// Prepares a stop: prevents a prelaunched process from calling exec, or records that it has already resumed.
     pub(super) fn keep_from_exec(&mut self, key: AttemptKey) {
         let Some((State::Held, pid)) = self.table.get(key).and_then(|e| Some((e.state, e.process?.pid)))
         else {
@@ -59,7 +58,7 @@ impl Starter {
         }
     }
 
-    /// Kills a held process, and forgets it: it is reaped like an orphan.
+    /// Kills a prelaunched process and forgets it; it is reaped like an orphan.
     pub(super) fn revoke(&mut self, key: AttemptKey) {
         let Some(process) = self.table.get_mut(key).and_then(|entry| entry.process.take()) else { return };
         let _ = signal_process(process.pid, SIGKILL as u8);
@@ -67,7 +66,7 @@ impl Starter {
         self.streams.discard(process.streams);
     }
 
-    /// A held process has continued: mostly its exec is done by the time this is called.
+    /// Waits for the exec of a prelaunched process that has resumed. Usually the exec is already done.
     pub(super) fn await_exec(&mut self, key: AttemptKey) -> Option<Event> {
         if self.note_executed(key) {
             return Some(Event::Started);
@@ -87,7 +86,7 @@ impl Starter {
         }
     }
 
-    /// Whether the process has executed; if so, its launch memory is released.
+    /// Returns whether the process has called exec; if so, frees its launch memory.
     fn note_executed(&mut self, key: AttemptKey) -> bool {
         let Some(pid) = self.table.get(key).and_then(|entry| Some(entry.process?.pid)) else { return false };
         let Some(Fate::Executed(launched, since)) = self.launcher.fate(pid) else { return false };
@@ -122,7 +121,7 @@ impl Starter {
                 Settled::Over
             }
             Some(Fate::Executed(..)) => {
-                // The process it followed has ended too, and is handled later.
+                // The predecessor's process has ended too, and is handled later.
                 self.on_event(key, Event::Freed);
                 if self.note_executed(key) {
                     self.on_event(key, Event::Started);

@@ -24,10 +24,10 @@ pub struct Inherited {
 }
 
 impl Inherited {
-    /// Takes over the three, makes standard input /dev/null, and closes all other inherited descriptors.
+    /// Takes ownership of the three descriptors, redirects stdin to /dev/null, and closes all other inherited ones.
     ///
     /// # Errors
-    /// When they are not the descriptors a starter gets.
+    /// When the descriptors are missing or of the wrong type.
     pub fn take() -> io::Result<Self> {
         let kinds = [(CONTROL, SFlag::S_IFSOCK), (OUTPUT, SFlag::S_IFSOCK), (PROGRESS, SFlag::S_IFREG)];
         for (fd, kind) in kinds {

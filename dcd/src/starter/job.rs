@@ -1,4 +1,4 @@
-//! What the starter knows of the job it serves.
+//! The starter's per-job state, and its budget of file descriptors.
 
 use super::env::Environment;
 use super::files::{Files, shows_all};
@@ -24,7 +24,7 @@ use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The job, made ready for launches.
+/// A job's description, prepared for launching ranks.
 #[derive(Debug)]
 pub struct Job {
     pub uuid: JobUuid,
@@ -41,16 +41,16 @@ pub struct Job {
     pub linger: Duration,
     /// The limits on open files for ranks, if the starter's own were raised for its pipes.
     pub files_max: Option<(u64, u64)>,
-    /// How many ranks the limit on open files allows at once; those of a gang run all the same.
+    /// How many ranks the limit on open files allows at once. Gangs ignore this limit.
     pub ranks_at_once_max: usize,
-    /// How many results may be on their way to the disk while other subtasks have their cores.
+    /// How many results may be syncing to disk after their cores went to other subtasks.
     pub results_waiting_max: usize,
     /// Whether the system lets ranks prefer memory from a NUMA node, as far as is known.
     pub prefers_memory: bool,
     /// The progress that ranks report.
     pub slots: Option<Slots>,
     pub results: Option<Results>,
-    /// The files of its streams.
+    /// The files of the job's standard streams.
     pub files: Files,
     /// The subtasks of a gang.
     pub gang: Vec<SubtaskId>,
@@ -58,13 +58,13 @@ pub struct Job {
     awaits_copies: bool,
     /// Other nodes, or the copies on them, decide which of the gang's sets may be pruned.
     needs_agreement: bool,
-    /// Its state at the beginning, while such a gang runs.
+    /// The initial state of the checkpoint agreement, while a gang that needs one runs.
     agreement: Option<SetAgreement>,
     pub pruner: Pruner,
 }
 
 impl Job {
-    /// From dcrun's Hello. Features that are not available are added to `missing`, one line each.
+    /// Builds the job from dcrun's `Hello`. Adds one line to `missing` for each feature that is not available.
     ///
     /// # Errors
     /// When a string holds a zero byte.
@@ -76,14 +76,14 @@ impl Job {
         let host = host.as_str();
         let allowed = affinity(Pid::from_raw(0)).unwrap_or_default();
         let cwd = CString::new(&hello.cwd[..])?;
-        // Entered once here: if that fails, each rank tries, and reports it.
+        // The working directory is entered once here. If that fails, each rank tries, and reports the error.
         let entered = nix::unistd::chdir(cwd.as_c_str()).is_ok();
         let spool = PathBuf::from(OsString::from_vec(hello.spool.clone()));
         let slots = Slots::from_fd(progress, hello.ranks).map_err(|e| {
             missing.push(format!("the ranks' progress cannot be tracked: the progress file {e}"))
         });
         let mut env = Environment::new(hello, host, std::process::id(), allowed)?;
-        // The search for a dead starter's processes goes by its own directory.
+        // The processes of a dead starter are searched for by that starter's own directory.
         let own = hello.place.as_ref().and_then(|_| std::env::var_os(tag::SPOOL)).map(PathBuf::from);
         env.set_shared(tag::NODE_SPOOL, own.filter(|own| *own != spool).as_deref());
         let modules = std::env::current_exe().ok().and_then(|program| python::directory(&program));
@@ -126,13 +126,13 @@ impl Job {
         })
     }
 
-    /// Where its files are, and its identity.
+    /// The job's spool path and UUID.
     #[must_use]
     pub fn place(&self) -> (&Path, JobUuid) {
         (&self.spool, self.uuid)
     }
 
-    /// A subtask's own program. Without a directory it is one of the job's files that this node has copies of.
+    /// Resolves a subtask's own program. A name without a directory refers to a file broadcast to this node.
     ///
     /// # Errors
     /// When the path holds a zero byte.
@@ -149,7 +149,7 @@ impl Job {
         self.files_max = self.files_max.or(raised);
     }
 
-    /// There are checkpoints, or may soon be: starts to prune them.
+    /// Starts the pruner thread, because checkpoints exist or soon may.
     pub fn wake_keeper(&mut self, answers: Answers) {
         if matches!(self.pruner, Pruner::Asleep) && self.needs_agreement == self.agreement.is_some() {
             let (subtasks, agreement) = (self.gang.clone(), self.agreement.clone());
@@ -158,8 +158,8 @@ impl Job {
         }
     }
 
-    /// A gang begins with these subtasks here. After the loss of a node they may be others than before. `nodes`: how
-    /// many it has, if dc launches it in a cluster.
+    /// Sets the local subtasks of a starting gang, which may change after the loss of a node. `nodes` is the gang's
+    /// node count, if dc launches it in a cluster.
     pub fn set_gang(&mut self, subtasks: &[SubtaskId], nodes: Option<u32>) {
         // Only a job's directory on a node has the starter's socket.
         let is_on_node = nodes.is_some() && self.spool.join(super::client::SOCKET).exists();
@@ -176,7 +176,8 @@ impl Job {
         self.agreement = self.needs_agreement.then_some(agreement);
     }
 
-    /// Nothing is pruned until the next gang has chosen its set: any may be the only one that all nodes have.
+    /// Stops pruning until the next gang has chosen its checkpoint set: any set may be the only one that all nodes
+    /// have.
     pub fn end_agreement(&mut self) {
         if self.agreement.take().is_some() {
             self.pruner.stop();
@@ -184,7 +185,7 @@ impl Job {
     }
 }
 
-/// Descriptors for a rank's streams, at most: a pipe for input; a pipe, a bell and a file for each output.
+/// Maximum descriptors for a rank's streams: a pipe for input; a pipe, an eventfd and a file for each output.
 const STREAMS_FILES_MAX: u64 = 7;
 /// Additional descriptors of a gang's rank: its shim's connection, and the list of its subtasks.
 const GANG_FILES_MAX: u64 = 2;
@@ -192,13 +193,13 @@ const GANG_FILES_MAX: u64 = 2;
 /// Results that may be synced while other subtasks have their cores. The syncs run in parallel, so that the
 /// file system can combine them.
 const RESULTS_WAITING_MAX: u64 = 128;
-/// Descriptors for each of them.
+/// Descriptors for each result that is being synced.
 const RESULT_FILES_MAX: u64 = 3;
 
-/// The starter's own.
+/// Descriptors reserved for the starter itself.
 const OWN_FILES_MAX: u64 = 64;
 
-/// Both ends of two pipes while a rank is launched, two ends after that.
+/// Descriptors per rank. Plain pipes take both ends of two pipes during the launch, and two ends after that.
 fn files_of_rank(streams: &StreamPlan) -> u64 {
     if shows_all(streams) { 2 } else { STREAMS_FILES_MAX }
 }
@@ -213,7 +214,7 @@ fn ranks_at_once_max(streams: &StreamPlan) -> usize {
     usize::try_from(soft.saturating_sub(OWN_FILES_MAX) / files_of_rank(streams)).unwrap_or(usize::MAX).max(1)
 }
 
-/// Limited by the number of open files.
+/// How many results may be syncing at once, given the limit on open files.
 fn results_waiting_max(ranks: u32, streams: &StreamPlan) -> usize {
     let soft = getrlimit(Resource::RLIMIT_NOFILE).map_or(0, |(soft, _)| soft);
     let room = soft.saturating_sub(files_wanted(ranks, streams, false)) / RESULT_FILES_MAX;
@@ -238,7 +239,7 @@ fn try_results(spool: &Path, job: JobUuid, missing: &mut Vec<String>) -> Option<
     opened.map_err(|e| missing.push(format!("results cannot be collected: {e}"))).ok()
 }
 
-/// The refusal of a string with a zero byte, as an invalid argument of execve(2).
+/// Converts a NUL byte in a string into the EINVAL error of execve(2).
 #[must_use]
 pub fn not_a_string(_: NulError) -> Refused {
     Refused { stage: LaunchStage::Exec, errno: Errno::EINVAL as i32 }

@@ -1,5 +1,5 @@
-//! The reports that matter, numbered from 1, and kept until they are acknowledged. Their number is bounded:
-//! above the limit nothing is launched any more, and lines for the user are dropped and counted.
+//! The log of reliable reports, numbered from 1 and retained until they are acknowledged. When the log is full,
+//! launches pause, and notices for the user are dropped and counted.
 
 use dc_model::wire::{FromStarter, Known};
 use dc_model::{Attempt, SubtaskId};
@@ -18,7 +18,7 @@ struct Kept {
 }
 
 impl Kept {
-    /// In whole seconds: a shorter delay is not worth a correction of the books.
+    /// The end report with its age, in whole seconds: a shorter delay is not worth correcting in the accounting.
     fn aged_end(&self) -> Option<FromStarter> {
         self.own_end.clone().map(|(end, since)| end.aged(since.elapsed().as_secs() * 1_000_000_000))
     }
@@ -38,7 +38,7 @@ pub struct Ledger {
 pub struct NeverTold;
 
 impl Ledger {
-    /// Whether this kind of message is kept.
+    /// Whether this kind of message is retained until it is acknowledged.
     #[must_use]
     pub fn keeps(message: &FromStarter) -> bool {
         matches!(
@@ -51,8 +51,8 @@ impl Ledger {
         )
     }
 
-    /// Keeps a report, and returns its frame. `ended` is set if it reports an attempt's end. A line for the
-    /// user is dropped (`None`) when too many reports are kept.
+    /// Appends a report, and returns its frame. `ended` is set if it reports an attempt's end. A notice is dropped
+    /// (`None`) when the log is full.
     pub fn keep(&mut self, report: &FromStarter, ended: Option<Known>) -> Option<&[u8]> {
         if matches!(report, FromStarter::Notice { .. }) && self.is_full() {
             self.lines_lost += 1;
@@ -79,7 +79,7 @@ impl Ledger {
         self.kept.len() >= REPORTS_MAX
     }
 
-    /// Whether the end of an attempt that dc did not stop is kept.
+    /// Whether the log holds the end of an attempt that dc did not stop.
     #[must_use]
     pub fn has_own_end(&self) -> bool {
         self.kept.iter().any(|kept| kept.own_end.is_some())
@@ -99,7 +99,7 @@ impl Ledger {
         self.acked_seq + self.kept.len() as u64 + 1
     }
 
-    /// Reports up to this number are acknowledged.
+    /// The highest acknowledged sequence number.
     #[must_use]
     pub fn acked_seq(&self) -> u64 {
         self.acked_seq
@@ -121,7 +121,7 @@ impl Ledger {
         Ok(can_say.then(|| std::mem::take(&mut self.lines_lost)))
     }
 
-    /// The frames of all kept reports, in order.
+    /// The frames of all unacknowledged reports, in order.
     pub fn frames(&self) -> impl Iterator<Item = Vec<u8>> {
         (self.acked_seq + 1..).zip(&self.kept).map(|(seq, kept)| {
             let Some(end) = kept.aged_end() else { return kept.frame.clone() };
@@ -131,12 +131,12 @@ impl Ledger {
         })
     }
 
-    /// The attempts whose ends are kept.
+    /// The attempts whose end reports are unacknowledged.
     pub fn ended(&self) -> impl Iterator<Item = &Known> {
         self.kept.iter().filter_map(|kept| kept.ended.as_ref())
     }
 
-    /// The frame of an attempt's end, if it is kept.
+    /// The frame of an attempt's end report, if it is unacknowledged.
     #[must_use]
     pub fn end_of(&self, subtask: SubtaskId, attempt: Attempt) -> Option<&[u8]> {
         let seq = *self.ends.get(&(subtask, attempt))?;

@@ -3,7 +3,7 @@
 
 use dc_model::wire::LINE_BYTES_MAX;
 
-/// The unterminated part of a line.
+/// Splits a stream into lines, buffering the unterminated rest.
 #[derive(Default, Debug)]
 pub struct Lines {
     partial: Vec<u8>,

@@ -1,6 +1,6 @@
-//! Processes that a rank leaves running when its own process ends: `tee` behind a shell, a command without
-//! `wait`, a program behind a shell that died of the signal meant for both. They are given time, then killed
-//! and named.
+//! Processes that a rank leaves running when its own process ends: `tee` behind a shell, a command without `wait`, a
+//! program behind a shell that died of the signal meant for both. They get a grace period, and are then killed and
+//! reported.
 
 use super::Starter;
 use super::attempt::{Event, State};
@@ -24,10 +24,10 @@ const PERIOD: Duration = Duration::from_secs(1);
 const PERIOD_MIN: Duration = Duration::from_millis(100);
 /// Processes named in one notice.
 const NAMED_MAX: usize = 5;
-/// Attempts whose idle processes are named. Every subtask of a job may leave the same agent behind.
+/// How many attempts get a notice about idle leftovers. Every subtask of a job may leave the same agent behind.
 const TOLD_MAX: u32 = 10;
 
-/// The work of an attempt's leftover processes, as of the last check.
+/// The activity of an attempt's leftover processes, as of the last check.
 #[derive(Clone, Debug)]
 pub struct Left {
     since: Instant,
@@ -69,7 +69,7 @@ impl Starter {
         [self.orphans.of(key, kin), self.spawned_pids(key)].concat()
     }
 
-    /// The process of one attempt goes on with another.
+    /// Reassigns orphans when a persistent worker moves from one attempt to the next.
     pub(super) fn pass_orphans(&mut self, from: AttemptKey, to: AttemptKey) {
         let kin = Kin { table: &self.table, job: self.job.as_ref().map(|job| job.uuid), launcher: None };
         self.orphans.pass(from, to, kin);
@@ -94,7 +94,7 @@ impl Starter {
         !has_failed && !self.spawned_pids(key).is_empty()
     }
 
-    /// Processes have ended: checks for new orphans, and for attempts that have no processes left.
+    /// Checks for new orphans, and for attempts that have no processes left. Called after processes have ended.
     pub(super) fn look_at_orphans(&mut self) {
         for key in self.table.with_left_group() {
             let left = self.left_by(key);
@@ -105,7 +105,7 @@ impl Starter {
             if left.is_empty() {
                 self.on_event(key, Event::Exited);
             } else if was_interrupted && left.iter().all(|pid| ignores_interrupts(*pid)) {
-                // SIGINT is ignored by all of them: waiting for half of the grace period would gain nothing.
+                // All leftovers ignore SIGINT: waiting for half of the grace period would gain nothing.
                 self.on_event(key, Event::HalfGraceOver);
             }
         }
@@ -148,7 +148,7 @@ impl Starter {
         self.timers.set(at, Timer::Left(key));
     }
 
-    /// Checks whether leftover processes still work, and whether their time is over.
+    /// Checks whether leftover processes are still busy, and whether their grace period has passed.
     pub(super) fn on_look_at_left(&mut self, key: AttemptKey, now: Instant) {
         if self.table.get(key).is_none_or(|entry| entry.state != State::Lingering) {
             return;

@@ -48,7 +48,7 @@ pub fn next(state: State, event: Event) -> (State, &'static [Act]) {
     }
 }
 
-/// The arguments of the acts.
+/// Pending arguments for the actions of the connection state machine.
 #[derive(Debug, Default)]
 pub struct Link {
     /// The new connection, and the bytes that followed its first message.
@@ -103,7 +103,7 @@ impl Starter {
         }
     }
 
-    /// Sends the ranks' progress file to the client.
+    /// Attaches the ranks' progress file to the next message to the client.
     pub(super) fn owe_progress(&mut self) {
         if let Ok(progress) = self.progress.try_clone() {
             self.control.owe(progress);
@@ -124,7 +124,7 @@ impl Starter {
     }
 }
 
-/// The entry of an attempt in the state sent to a new client.
+/// Describes an attempt for the state that is sent to a new client.
 pub(super) fn known(launch: &Launch, phase: KnownPhase, from: Option<dc_model::Restart>) -> Known {
     Known {
         subtask: launch.subtask,

@@ -1,21 +1,21 @@
-//! Numbers the lanes on this node: each gets the lowest free number, until all its attempts are over.
+//! Assigns node-local rank numbers: each rank gets the lowest free number, until all its attempts have ended.
 
 use dc_model::Rank;
 use std::collections::{BTreeSet, HashMap};
 
-/// The numbers that are taken.
+/// The node-local rank numbers in use.
 #[derive(Default, Debug)]
 pub struct LocalRanks {
-    /// Each lane's number, and how many of its attempts are not over: one may wait for another.
+    /// Each rank's local number and its count of live attempts; one attempt may wait for another.
     lanes: HashMap<Rank, (u32, u32)>,
-    /// How many lanes have each number: a follower in another lane gets its forerunner's.
+    /// How many ranks share each local number: a successor with another rank inherits its predecessor's.
     sharing: HashMap<u32, u32>,
     free: BTreeSet<u32>,
     next: u32,
 }
 
 impl LocalRanks {
-    /// A new attempt in this lane; returns the lane's number. `ahead` is the number of its forerunner.
+    /// Registers a new attempt of `rank`, and returns its local number. `ahead` is the predecessor's local number.
     pub fn take(&mut self, rank: Rank, ahead: Option<u32>) -> u32 {
         if let Some((number, attempts)) = self.lanes.get_mut(&rank) {
             *attempts += 1;
@@ -50,14 +50,14 @@ mod tests {
     fn a_lane_keeps_its_number_and_the_lowest_free_one_is_the_next() {
         let mut local_ranks = LocalRanks::default();
         assert_eq!([7, 3, 9].map(|rank| local_ranks.take(Rank(rank), None)), [0, 1, 2]);
-        // A second attempt that waits for another of its lane.
+        // A second attempt that waits for another of the same rank.
         assert_eq!(local_ranks.take(Rank(3), None), 1);
         local_ranks.give_back(Rank(3));
         local_ranks.give_back(Rank(7));
         assert_eq!([5, 3, 8].map(|rank| local_ranks.take(Rank(rank), None)), [0, 1, 3]);
         [3, 3, 9, 9].into_iter().for_each(|rank| local_ranks.give_back(Rank(rank)));
         assert_eq!([1, 2].map(|rank| local_ranks.take(Rank(rank), None)), [1, 2]);
-        // A follower in another lane keeps its forerunner's number taken.
+        // A successor with another rank keeps its predecessor's number in use.
         assert_eq!(local_ranks.take(Rank(20), Some(1)), 1);
         local_ranks.give_back(Rank(1));
         assert_eq!(local_ranks.take(Rank(21), None), 4);

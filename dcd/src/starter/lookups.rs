@@ -1,5 +1,5 @@
-//! Access to the spool, in a thread beside the loop: a hanging disk, or the verification of a large
-//! checkpoint, must not keep the loop from its ranks. The thread starts with the first question.
+//! Checkpoint lookups in a helper thread, so that a hanging disk or the verification of a large checkpoint does not
+//! block the event loop. The thread starts with the first request.
 
 use super::drains::Failed;
 use super::env::Origin;
@@ -21,7 +21,7 @@ pub const CHECKPOINTS_KEPT: usize = 2;
 /// What a helper thread reports to the loop.
 #[derive(Debug)]
 pub enum Answer {
-    /// The checkpoint that an attempt goes on from.
+    /// The checkpoint from which an attempt restarts.
     Picked {
         key: AttemptKey,
         /// `None`: the attempt starts from the beginning.
@@ -29,7 +29,7 @@ pub enum Answer {
     },
     /// The sets of checkpoints from which a gang can continue, the newest first.
     PickedSets(Vec<PickedSet>),
-    /// This node's part of an exchange about the gang's safe set.
+    /// This node's contribution to the agreement on the gang's safe checkpoint set.
     SetPart { attempt: Attempt, part: SetPart },
     Left {
         key: AttemptKey,
@@ -40,13 +40,13 @@ pub enum Answer {
     /// One of an attempt's streams is drained to its end.
     Drained {
         key: AttemptKey,
-        /// Why its output could not be stored completely.
+        /// Why the output could not be stored completely.
         failed: Option<Failed>,
     },
     /// An attempt has read all the standard input it was given.
     Hungry {
         key: AttemptKey,
-        /// How many bytes it has read.
+        /// How many bytes the attempt has read.
         at: u64,
     },
     /// The search for written files has ended.
@@ -55,14 +55,14 @@ pub enum Answer {
         deadline: std::time::Instant,
         is_found: bool,
     },
-    /// A line for the user.
+    /// A message for the user.
     Notice(String),
 }
 
 /// A set of checkpoints, with each subtask's files.
 pub type PickedSet = (Restart, Vec<(AttemptKey, Origin)>);
 
-/// The way from helper threads to the loop: a queue, and a bell that wakes the loop.
+/// Sends events from helper threads to the event loop: a queue, and an eventfd that wakes the loop.
 #[derive(Clone, Debug)]
 pub struct Answers {
     queue: Sender<Answer>,
@@ -70,7 +70,7 @@ pub struct Answers {
 }
 
 impl Answers {
-    /// Queues an answer. If the loop is gone, it is dropped.
+    /// Queues an event, or drops it if the loop has ended.
     pub fn send(&self, answer: Answer) {
         let _ = self.queue.send(answer);
         let _ = self.bell.write(1);
@@ -84,7 +84,7 @@ enum Question {
     PickSet { of: Vec<(AttemptKey, SubtaskId)>, attempt: Attempt, before: Option<Restart> },
 }
 
-/// The loop's end of both queues.
+/// The event loop's handle of the lookup thread and of the queue of helper events.
 #[derive(Debug)]
 pub struct Lookups {
     received: Receiver<Answer>,
@@ -100,7 +100,7 @@ impl Lookups {
         Ok(Self { received, answers: Answers { queue, bell }, questions: None })
     }
 
-    /// Readable when there are answers.
+    /// An eventfd that is readable when helper events are pending.
     #[must_use]
     pub fn bell(&self) -> &EventFd {
         &self.answers.bell
@@ -112,13 +112,13 @@ impl Lookups {
         self.answers.clone()
     }
 
-    /// All answers since the last call.
+    /// Takes all pending helper events.
     pub fn take(&mut self) -> Vec<Answer> {
         let _ = self.answers.bell.read();
         self.received.try_iter().collect()
     }
 
-    /// Asks for the checkpoint from which an attempt continues; [`Answer::Picked`] follows.
+    /// Requests the checkpoint from which an attempt restarts; [`HelperEvent::Picked`] follows.
     pub fn pick(
         &mut self,
         (spool, job): (&Path, JobUuid),
@@ -129,7 +129,7 @@ impl Lookups {
         self.ask((spool, job), Question::Pick { key, subtask, attempt, before });
     }
 
-    /// Asks for an attempt's newest checkpoint; [`Answer::Left`] follows.
+    /// Requests an attempt's newest checkpoint; [`HelperEvent::LastCheckpoint`] follows.
     pub fn left(
         &mut self,
         (spool, job): (&Path, JobUuid),
@@ -140,7 +140,7 @@ impl Lookups {
         self.ask((spool, job), Question::Left { key, subtask, attempt, is_of_gang });
     }
 
-    /// Asks for the sets of checkpoints from which a gang can continue; [`Answer::PickedSets`] follows.
+    /// Requests the checkpoint sets from which a gang can restart; [`HelperEvent::PickedSets`] follows.
     pub fn pick_set(
         &mut self,
         (spool, job): (&Path, JobUuid),
@@ -183,7 +183,7 @@ fn nothing(question: &Question) -> Answer {
 
 fn answer_all(spool: &Path, job: JobUuid, questions: &Receiver<Question>, answers: &Answers) {
     for question in questions {
-        // Tried twice: a passing error must not send a rank back to its beginning.
+        // Tried twice: a transient error must not make a rank start from scratch.
         let found = try_answer(spool, job, &question, answers)
             .or_else(|_| try_answer(spool, job, &question, answers));
         let found = found.unwrap_or_else(|e| {
@@ -223,7 +223,8 @@ fn try_answer(
             // Most attempts write none, and listing names is cheap compared to verifying checkpoints.
             let is_own = |restart: &Restart| restart.attempt == attempt;
             let mut checkpoint = checkpoints.list(subtask)?.into_iter().rfind(is_own);
-            // A gang's other ranks wait to be ended meanwhile: its checkpoints are verified when a set is picked.
+            // A gang's checkpoints are verified only when a set is picked, because its other ranks are waiting to be
+            // stopped.
             if checkpoint.is_some() && !is_of_gang {
                 let choice = checkpoints.newest_valid(subtask, None, attempt.next())?;
                 checkpoint = choice.from.map(|found| found.restart).filter(is_own);
@@ -255,7 +256,7 @@ fn pick_set(
     for line in found.passed_over {
         answers.send(Answer::Notice(line));
     }
-    // Ranks are not told of the previous set: a single rank that used it would no longer match the others.
+    // The previous set is not passed to ranks: a single rank that used it would no longer match the others.
     let origin = |from| origin(spool, Choice { from: Some(from), older: None, passed_over: Vec::new() });
     let of_set = |(restart, files): (Restart, Vec<Found>)| {
         let origins = of.iter().zip(files).filter_map(|((key, _), from)| Some((*key, origin(from)?)));

@@ -1,7 +1,6 @@
-//! Whether the kernel killed a rank for want of memory. Three sources tell: a count for the whole node, which
-//! is checked first; a count for the control group of this process and its ranks; and the kernel log, which
-//! names the process, if it may be read. They are checked only when a rank died of a SIGKILL that dc did not
-//! send.
+//! Detects whether the OOM killer ended a rank. There are three sources: the node's OOM counter, which is checked
+//! first; the counter of this process's cgroup; and the kernel log, which names the process, if it is readable. They
+//! are checked only when a rank died of a SIGKILL that dc did not send.
 
 use dc_host::cgroup::own::{Hierarchy, directory};
 use dc_host::cgroup::ranks::oom_kills;
@@ -14,23 +13,23 @@ use std::time::Instant;
 
 /// Lines of the log that are read at once.
 const LINES_MAX: usize = 10_000;
-/// Processes named in the log that are remembered.
+/// How many OOM victims from the kernel log are remembered.
 const NAMED_MAX: usize = 1000;
 /// The initial pid namespace, whose numbers the log uses.
 const FIRST_NAMESPACE: &str = "pid:[4026531836]";
 
-/// What the kernel tells about a death.
+/// Evidence that a process was killed by the OOM killer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Evidence {
-    /// No process was killed for want of memory.
+    /// No process was OOM-killed.
     Nothing,
-    /// Some process on this node was killed for want of memory while this one ran.
+    /// Some process on this node was OOM-killed while this one ran.
     Somebody,
-    /// This process, or one it had started, was killed for want of memory.
+    /// This process, or one that it had started, was OOM-killed.
     This,
 }
 
-/// A kernel counter of such deaths; each increment explains one death.
+/// A kernel counter of OOM kills; each increment explains one death.
 #[derive(Debug)]
 struct Count {
     explained: u64,
@@ -57,7 +56,7 @@ impl Count {
     }
 }
 
-/// The three sources, as they were when the first rank was launched.
+/// The three sources of OOM evidence, with baselines from the launch of the first rank.
 #[derive(Debug)]
 pub struct Memory {
     node: Option<Count>,
@@ -76,8 +75,8 @@ impl Memory {
         Self { node: node_kills().map(Count::new), group, log: open_log(), named: Vec::new() }
     }
 
-    /// Why a process that ran since then died of SIGKILL. `died` is `None` if not the process itself died so,
-    /// but one it had started.
+    /// Looks for OOM evidence about a process that started at `since` and died of SIGKILL. `died` is `None` if the
+    /// victim was one of its descendants.
     pub fn explain(&mut self, died: Option<Pid>, since: Instant) -> Evidence {
         if let (Some(node), Some(now)) = (&mut self.node, node_kills())
             && !node.has_risen(now, since)
@@ -90,7 +89,7 @@ impl Memory {
             Some((path, count)) => oom_kills(path).is_some_and(|now| count.has_risen(now, since)),
             None => false,
         };
-        // A log that names only others is evidence against it; one that names none may have lost its lines.
+        // A log that names only other processes is counter-evidence; one that names none may have lost lines.
         let is_other_users = died.is_some() && at.is_none() && !self.named.is_empty();
         if at.is_none() && (!in_group || is_other_users) {
             return if self.node.is_some() { Evidence::Somebody } else { Evidence::Nothing };
@@ -129,7 +128,7 @@ impl Memory {
     }
 }
 
-/// The process that a line of the log says was killed for want of memory.
+/// Parses the pid of an OOM victim from a line of the kernel log.
 fn named(line: &str) -> Option<i32> {
     let number = |text: &str| {
         let end = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
@@ -143,7 +142,7 @@ fn named(line: &str) -> Option<i32> {
     number(rest)
 }
 
-/// The kernel log from its end on, if it uses our pid namespace and may be read.
+/// Opens the kernel log at its end, if it is readable and uses this process's pid namespace.
 fn open_log() -> Option<File> {
     let namespace = std::fs::read_link("/proc/self/ns/pid").ok()?;
     if namespace.as_os_str() != FIRST_NAMESPACE {
@@ -158,7 +157,7 @@ fn node_kills() -> Option<u64> {
     oom_kills("/proc/vmstat".as_ref())
 }
 
-/// The file with the count of this process's control group, or of the nearest one above that counts memory.
+/// The file with the OOM counter of this process's cgroup, or of the nearest ancestor that accounts memory.
 fn group_file() -> Option<PathBuf> {
     if let Some((group, _)) = directory(Hierarchy::V1("memory")) {
         return Some(group.join("memory.oom_control"));

@@ -10,7 +10,7 @@ use dc_model::{Attempt, SubtaskId};
 use nix::libc::SIGKILL;
 
 impl Starter {
-    /// Handles the received messages, as many as fit into a turn.
+    /// Handles received messages, up to the limit for one loop iteration.
     pub(super) fn on_messages(&mut self) -> Result<Taken, Gone> {
         let mut launches = 0;
         while launches < LAUNCHES_A_TURN_MAX {
@@ -85,7 +85,7 @@ impl Starter {
         }
         let Some(key) = self.table.of_subtask(subtask, attempt) else { return };
         if i32::from(signal) != SIGKILL && self.is_lingering_script(key) {
-            // The next look at its processes decides: only if they work has the script anything left to stop.
+            // The next check of the leftovers decides: the script has something left to stop only if they are busy.
             return self.table.get_mut(key).into_iter().for_each(|entry| entry.signal = signal);
         }
         let was = self.table.get(key).map(|entry| (entry.state, entry.signal));

@@ -90,7 +90,7 @@ use output::OutputSocket;
 pub use program::{ROLE_WORD, main};
 pub use serve::serve;
 
-/// Whether a starter's notice is shown with `-q` too: the job may end with status 0 without doing what was meant.
+/// Whether a notice is shown even with `-q`, because the job may exit with status 0 without having done its work.
 #[must_use]
 pub fn is_urgent(notice: &str) -> bool {
     notice == unseen_mpi::LOADED || notice.starts_with(gang::SPAWN_FAILS)
@@ -109,19 +109,19 @@ use streams::Streams;
 use table::{AttemptKey, Table};
 use timers::Timers;
 
-/// Launches per turn of the loop: each blocks the loop until the exec is done.
+/// Launches per loop iteration: each blocks the loop until the exec is done.
 const LAUNCHES_A_TURN_MAX: usize = 4;
 
-/// Interval at which processes that are about to exec are checked.
+/// Polling interval for prelaunched processes that are about to exec.
 const EXEC_LOOK: Duration = Duration::from_millis(5);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Ending {
-    /// dcrun said Bye, and all is delivered.
+    /// dcrun sent `Bye`, and all reports and output are delivered.
     Served,
     /// dcrun asked to kill everything.
     KillAll,
-    /// The lease is over, or the client said Close.
+    /// The lease expired, or the client sent `Close`.
     Closed,
 }
 
@@ -130,10 +130,10 @@ struct Starter {
     control: Control,
     link: link::Link,
     admission: admit::Admission,
-    /// The description of the job, to compare repetitions with.
+    /// The job description, kept to compare a repeated `Hello` with.
     hello: Option<dc_model::wire::Hello>,
     output: OutputSocket,
-    /// Kept open: ranks open it through this process's /proc entry.
+    /// The progress file. Stays open because ranks open it through this process's /proc entry.
     progress: OwnedFd,
     signals: SignalFd,
     /// Ended children are not reaped before this time, because Slurm may be signalling all processes.
@@ -153,7 +153,7 @@ struct Starter {
     visits: visit::Visits,
     stayers: next::Stayers,
     job: Option<Job>,
-    /// Set once the first rank is launched.
+    /// Detects OOM kills; set once the first rank is launched.
     memory: Option<Memory>,
     /// The control group of everything the starter launches, once it is created.
     group: Option<Group>,
@@ -163,7 +163,7 @@ struct Starter {
     gangs: u64,
     fence_parts: gang::Parts,
     bye: bool,
-    /// Whether ranks are bound to their CPUs, or only told which they are.
+    /// Whether ranks are bound to their CPUs. If not, the CPUs only appear in their environment.
     binds: bool,
     /// Ranks are stopped by SIGSTOP, because dcrun is stopped by its terminal.
     is_frozen: bool,
@@ -171,11 +171,11 @@ struct Starter {
     left_told: u32,
     has_watched_for_mpi: bool,
     launcher_watch: footprint::LauncherWatch,
-    /// Attempts whose forerunner has ended: launched once its leftover processes are killed.
+    /// Attempts whose predecessor has ended. They are launched once its leftover processes are killed.
     freed: Vec<AttemptKey>,
-    /// Attempts that wait for room for open files.
+    /// Attempts deferred by the limit on open files.
     waiting: fd_budget::Waiting,
-    /// Formerly held attempts that are about to exec.
+    /// Prelaunched attempts that were released and are about to exec.
     executing: Vec<AttemptKey>,
     /// Set in a serving starter, which outlives its clients.
     serve: Option<Box<serve::Serve>>,
@@ -208,7 +208,7 @@ impl Starter {
         let all = SigSet::all();
         all.thread_block()?;
         let signals = SignalFd::with_flags(&all, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK)?;
-        // Fails where dcrun has done it already.
+        // setsid fails if dcrun has already created the session.
         let _ = nix::unistd::setsid();
         nix::sys::prctl::set_child_subreaper(true)?;
         Ok(Self {
@@ -294,7 +294,7 @@ impl Starter {
         }
     }
 
-    /// One turn of the loop: waits for something to happen, and does what follows.
+    /// One iteration of the event loop: waits for events and handles them.
     fn turn(&mut self) -> Result<Option<Ending>, Gone> {
         let more = match self.on_messages() {
             Ok(Taken::Ending(ending)) => return Ok(Some(ending)),
@@ -306,7 +306,7 @@ impl Starter {
             }
         };
         self.launch_late();
-        // What an attempt left behind is killed before dcrun is told of the attempt's end.
+        // An attempt's leftover processes are killed before its end is reported to dcrun.
         while self.orphans.take_look() {
             self.look_at_orphans();
         }
@@ -397,7 +397,7 @@ impl Starter {
         output.set(PollFlags::POLLIN, self.output.is_resumable());
         let mut pipes = PollFlags::empty();
         pipes.set(PollFlags::POLLIN, !self.output.is_full());
-        // A missing descriptor is replaced by the bell without events: cheaper than building a list.
+        // A missing descriptor is replaced by the eventfd with no events requested: cheaper than building a list.
         let bell = self.lookups.bell().as_fd();
         let maybe = |fd: Option<BorrowedFd<'a>>, flags| match fd {
             Some(fd) => PollFd::new(fd, flags),
@@ -441,12 +441,12 @@ impl Starter {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Taken {
     All,
-    /// As many as fit into a turn; more may be left.
+    /// The limit for one loop iteration was reached; more messages may be pending.
     Some,
     Ending(Ending),
 }
 
-/// What is ready after a wait.
+/// The descriptors that poll(2) found ready.
 struct Ready {
     control: bool,
     signals: bool,
@@ -459,7 +459,7 @@ struct Ready {
     stayers: bool,
 }
 
-/// poll(2) counts in ms: rounded up, so that it does not return just before the timer is due.
+/// Rounds up to milliseconds, so that poll(2) does not return just before the timer is due.
 fn rounded_up(wait: Option<Duration>) -> PollTimeout {
     match wait {
         None => PollTimeout::NONE,

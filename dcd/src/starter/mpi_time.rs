@@ -10,7 +10,7 @@ const NAME: &[u8] = b"LD_PRELOAD=";
 /// Puts the library first in LD_PRELOAD.
 ///
 /// # Errors
-/// A line for the user.
+/// A message for the user, if the library cannot be preloaded.
 pub fn preload(vars: &mut Vec<CString>) -> Result<(), String> {
     let library = std::env::current_exe().ok().and_then(|program| beside(&program));
     let library = library.ok_or(format!("time outside MPI is not measured: {LIBRARY} is not installed"))?;
@@ -27,7 +27,7 @@ pub fn preload(vars: &mut Vec<CString>) -> Result<(), String> {
     Ok(())
 }
 
-/// For PREFIX/bin/dcrun, PREFIX/libexec/dc/dc-starter, or a program in the directory of a build.
+/// Finds the library relative to PREFIX/bin/dcrun, PREFIX/libexec/dc/dc-starter, or a program in a build directory.
 fn beside(program: &Path) -> Option<PathBuf> {
     let directory = program.parent()?;
     let installed = directory.parent().map(|prefix| prefix.join("libexec/dc"));

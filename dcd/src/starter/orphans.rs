@@ -15,9 +15,9 @@ use std::collections::HashMap;
 enum Owner {
     /// Identified by its process group, or by the tag in its environment.
     Attempt(AttemptKey),
-    /// Its tag names an attempt that is over.
+    /// The orphan's tag names an attempt that has ended.
     Nobody,
-    /// It has left the group and cleared its environment: it belongs to one of the attempts up to this
+    /// The orphan has left its process group and cleared its environment. It belongs to one of the attempts up to this
     /// serial, which ran when it was first seen.
     LaunchedUpTo(u64),
 }
@@ -30,7 +30,7 @@ pub struct Orphans {
     to_look: bool,
 }
 
-/// What is needed to find the attempt an orphan belongs to.
+/// The context needed to find the attempt that an orphan belongs to.
 #[derive(Clone, Copy, Debug)]
 pub struct Kin<'a> {
     pub table: &'a Table,
@@ -47,17 +47,17 @@ impl Orphans {
         Self { children: Own::open(), known: HashMap::new(), to_look: false }
     }
 
-    /// A process has ended: its children may have become orphans.
+    /// Requests a scan for orphans, because a process has ended.
     pub fn want_look(&mut self) {
         self.to_look = true;
     }
 
-    /// Whether orphans must be looked for since the last call.
+    /// Returns whether a scan was requested since the last call.
     pub fn take_look(&mut self) -> bool {
         std::mem::take(&mut self.to_look)
     }
 
-    /// An orphan was reaped: its pid may be reused.
+    /// Forgets a reaped orphan, whose pid may be reused.
     pub fn forget(&mut self, pid: Pid) {
         self.known.remove(&pid);
         self.to_look = true;
@@ -75,7 +75,7 @@ impl Orphans {
         found.map(|(pid, _)| pid).filter(|pid| matches!(peek(Whose::Pid(*pid)), Ok(None))).collect()
     }
 
-    /// Gives the orphans of one attempt to another.
+    /// Reassigns the orphans of one attempt to another.
     pub fn pass(&mut self, from: AttemptKey, to: AttemptKey, kin: Kin<'_>) {
         for (pid, _) in self.now(kin).into_iter().filter(|(_, owner)| *owner == Owner::Attempt(from)) {
             self.known.insert(pid, Owner::Attempt(to));

@@ -15,19 +15,19 @@ const READ_BYTES: usize = 4096;
 /// A frame's length, in bytes.
 const LEN_BYTES: usize = 4;
 
-/// Frames on their way to their reader.
+/// The socket that carries the ranks' output, with its queue of frames.
 #[derive(Debug, Default)]
 pub struct OutputSocket {
     socket: Option<UnixStream>,
     waiting: Vec<u8>,
-    /// Bytes before this index are done with: sent or, in a serving starter, acknowledged.
+    /// Bytes before this index can be freed: they are sent or, in a serving starter, acknowledged.
     taken: usize,
     sent: usize,
     batching: Batching,
     /// Whether another reader may connect, so that frames are kept until they are acknowledged.
     is_resumable: bool,
     starter_inc: u64,
-    /// The stream offset of the first byte in `waiting`.
+    /// The stream offset of the first byte in `buffer`.
     base: u64,
     /// The offset after the last frame that has output of a rank.
     said: u64,
@@ -43,7 +43,7 @@ pub struct OutputSocket {
 struct Nonsense(&'static str);
 
 impl OutputSocket {
-    /// With the socket of the only reader, or without one: then readers connect one after another.
+    /// With a socket, that is the only reader. Without one, readers connect one after another.
     #[must_use]
     pub fn new(socket: Option<UnixStream>, starter_inc: u64) -> Self {
         Self { is_resumable: socket.is_none(), socket, starter_inc, ..Self::default() }
@@ -68,7 +68,7 @@ impl OutputSocket {
         }
     }
 
-    /// An attempt has ended by itself: it is not run again, so that its output must not be lost.
+    /// Protects the output queued so far: an attempt that ended by itself is not rerun, so its output must not be lost.
     pub fn on_own_end(&mut self) {
         self.whole_until = self.said;
     }
@@ -95,7 +95,7 @@ impl OutputSocket {
         self.socket.is_some() && (!self.head.is_empty() || self.sent < self.waiting.len())
     }
 
-    /// How urgent the queued bytes are.
+    /// The flush timing of the queued bytes.
     #[must_use]
     pub fn batching(&self) -> Batching {
         self.batching
@@ -126,7 +126,7 @@ impl OutputSocket {
         self.forget_taken();
     }
 
-    /// Frees the memory of bytes that are done with, from time to time.
+    /// Frees delivered bytes, in batches.
     fn forget_taken(&mut self) {
         if self.taken < self.waiting.len() && self.taken < WAITING_BYTES_MAX {
             return;
@@ -137,7 +137,7 @@ impl OutputSocket {
         self.taken = 0;
     }
 
-    /// The reader is gone: drops all frames from here on. A serving starter keeps them for the next reader.
+    /// Handles the loss of the reader: further frames are dropped, or in a serving starter kept for the next reader.
     pub fn on_reader_gone(&mut self) {
         self.socket = None;
         self.head.clear();
@@ -208,7 +208,7 @@ impl OutputSocket {
         self.forget_taken();
     }
 
-    /// Everything up to this offset is acknowledged. An offset below the last one changes nothing.
+    /// Acknowledges all output up to `offset`. An offset below the last one changes nothing.
     fn take_up_to(&mut self, offset: u64, known: usize) -> Result<(), Nonsense> {
         let Some(until) = offset.checked_sub(self.base + self.taken as u64) else { return Ok(()) };
         let until = usize::try_from(until).ok().and_then(|until| until.checked_add(self.taken));

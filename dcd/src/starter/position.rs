@@ -1,5 +1,5 @@
-//! Where ranks are: the job's number, this node, and the job's other nodes as far as they are known. On a
-//! single machine, that is the job's only node.
+//! This node's position in the job: the job number, the node's name and index, and the other nodes known so far. On a
+//! single machine there is only one node.
 
 use dc_model::Rank;
 use dc_model::wire::{Hello, Place};
@@ -18,7 +18,7 @@ pub struct Position {
 }
 
 impl Position {
-    /// From dcrun's Hello; `host` is the name of this host.
+    /// Builds the position from dcrun's `Hello`; `host` is the name of this host.
     #[must_use]
     pub fn new(hello: &Hello, host: &str) -> Self {
         let one_machine = || Place {
@@ -47,7 +47,7 @@ impl Position {
             Some(bytes).filter(|bytes| bytes.len() <= LIST_BYTES_MAX).and_then(|b| CString::new(b).ok());
     }
 
-    /// The number of a lane among those of this node; on a single machine the lane's own number.
+    /// The node-local rank number; on a single machine the rank itself.
     #[must_use]
     pub fn local(&self, rank: Rank, local: u32) -> u32 {
         if self.is_in_cluster { local } else { rank.0 }
@@ -65,7 +65,7 @@ impl Position {
         self.nodes.len() as u32
     }
 
-    /// The variable with the nodes' names.
+    /// The `DC_NODELIST` variable.
     #[must_use]
     pub fn list(&self) -> Option<&CString> {
         self.list.as_ref()

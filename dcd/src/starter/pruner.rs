@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, TryRecvError, channel};
 use std::time::{Duration, Instant};
 
-/// Pruning reads whole checkpoints: if they are written all the time, this must not take up a core.
+/// Minimum time between pruning rounds. Pruning reads whole checkpoints, and must not take up a core.
 const ROUNDS_APART: Duration = Duration::from_millis(100);
 
 /// Interval of checks after a disk error, or if directories cannot be watched.
@@ -28,7 +28,8 @@ const LOOKS_APART_MS: u16 = 10_000;
 /// How long the starter's end waits for the last pruning.
 const LAST_ROUND_MAX: Duration = Duration::from_secs(2);
 
-/// How far copies usually lag at most. A gang's sets of this time are kept: one may be newer than the safe set.
+/// The usual maximum lag of checkpoint copies. A gang's sets within this time are kept: one may be newer than the safe
+/// set.
 const COPY_LAG: Duration = Duration::from_secs(30);
 /// The most sets that are kept besides the two held ones.
 const RECENT_MAX: usize = SETS_MAX - 2;
@@ -44,7 +45,7 @@ pub struct GangSets {
 }
 
 impl GangSets {
-    /// Takes the agreement's next step, and removes the sets that are neither held nor recent.
+    /// Advances the agreement, and removes the checkpoint sets that are neither held nor recent.
     fn prune(&mut self, spool: &Path, checkpoints: &Checkpoints, answers: &Answers) -> Result<(), FileError> {
         let mut held = Vec::new();
         if let Some(agreement) = &mut self.agreement {
@@ -79,16 +80,16 @@ impl GangSets {
     }
 }
 
-/// A message to the thread.
+/// A message to the pruner thread.
 #[derive(Debug)]
 pub enum ToPruner {
     /// A subtask has no live attempt.
     AtRest(SubtaskId),
-    /// The answer of an exchange about the gang's safe set.
+    /// All nodes' contributions to the agreement on the gang's safe set.
     SetParts(Vec<SetPart>),
 }
 
-/// The loop's handle of the thread.
+/// The event loop's handle of the pruner thread.
 #[derive(Debug)]
 pub enum Pruner {
     Asleep,
@@ -96,7 +97,7 @@ pub enum Pruner {
 }
 
 impl Pruner {
-    /// Starts the thread unless it runs: there are checkpoints, or may soon be.
+    /// Starts the pruner thread, unless it is running.
     pub fn wake(&mut self, spool: &Path, job: JobUuid, gang: GangSets, answers: Answers) {
         let Self::Asleep = self else { return };
         let Ok(bell) = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK) else { return };
@@ -123,7 +124,7 @@ impl Pruner {
         }
     }
 
-    /// No attempt of this subtask is alive, and none will start soon.
+    /// Notifies the pruner that no attempt of this subtask is alive, and none will start soon.
     pub fn on_at_rest(&self, subtask: SubtaskId) {
         self.send(ToPruner::AtRest(subtask));
     }
@@ -139,7 +140,7 @@ impl Pruner {
         }
     }
 
-    /// Ends the thread without waiting for it; [`Pruner::wake`] starts another.
+    /// Ends the thread without waiting for it; [`CheckpointPruner::start`] starts another.
     pub fn stop(&mut self) {
         if let Self::Awake { queue, bell, .. } = std::mem::replace(self, Self::Asleep) {
             drop(queue);
@@ -147,7 +148,7 @@ impl Pruner {
         }
     }
 
-    /// Nothing runs any more: lets the thread prune once more.
+    /// Lets the thread prune one last time, after all attempts have ended.
     pub fn finish(self) {
         if let Self::Awake { queue, bell, done } = self {
             drop(queue);
@@ -234,7 +235,7 @@ impl Round {
         let _ = self.bell.read();
     }
 
-    /// Returns whether the loop has ended.
+    /// Handles the queued messages; returns whether the event loop has ended.
     fn take_messages(&mut self, queue: &Receiver<ToPruner>) -> bool {
         loop {
             match queue.try_recv() {

@@ -19,9 +19,10 @@ use std::process::{Child, Command, ExitCode};
 
 /// The argument that makes the starter's program act as this rank.
 pub const WORD: &str = "pty";
-/// How often the program's end is checked while the terminal is silent.
+/// Interval at which the program's exit is checked while the terminal has no output.
 const LOOK_MS: u8 = 100;
-/// Reads after the program's end: more than a terminal buffers, but a background process cannot go on for ever.
+/// Maximum reads after the program's exit: more than a terminal buffers, but a background process cannot keep writing
+/// for ever.
 const LAST_READS: u32 = 64;
 
 #[must_use]
@@ -67,7 +68,7 @@ pub(crate) fn main(mut words: impl Iterator<Item = OsString>) -> ExitCode {
 
 /// Returns the program's process, and the master side of its terminal.
 fn start(mut command: Command) -> io::Result<(Child, File)> {
-    // Another attempt is sent all input again, and would repeat every command that was typed.
+    // A new attempt would be sent all input again, and would repeat every command that was typed.
     if std::env::var_os("DC_ATTEMPT").is_some_and(|attempt| attempt != "1") {
         return Err(io::Error::other("the session was interrupted, and is not repeated"));
     }

@@ -4,16 +4,16 @@
 use dc_model::codec::{DecodeError, Format, Layout, Reader, Writer};
 use dc_model::{Attempt, Restart, SubtaskId};
 
-/// The group of these exchanges among a gang's.
+/// The fence group that these exchanges use, among those of a gang.
 pub const SAFE_SETS: u64 = u64::MAX - 1;
 
-/// One node's part of an exchange.
+/// One node's contribution to an exchange about the safe checkpoint set.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SetPart {
     /// The set that the node offers, or its newest one.
     pub set: Restart,
     pub safe: Option<Restart>,
-    /// In an offer, the subtasks on the node: its dcd copies their files of both sets before it passes the part on.
+    /// In an offer, the node's subtasks: its dcd copies their files of both sets before it forwards the contribution.
     pub subtasks: Vec<SubtaskId>,
 }
 
@@ -32,7 +32,7 @@ impl SetPart {
         w.bytes
     }
 
-    /// Reads parts that follow one another.
+    /// Decodes concatenated contributions.
     pub fn decode_all(bytes: &[u8]) -> Result<Vec<Self>, DecodeError> {
         let (r, mut parts) = (&mut Reader::new(bytes), Vec::new());
         while !r.rest().is_empty() {
@@ -44,14 +44,14 @@ impl SetPart {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum AgreementPhase {
-    /// The ranks go on from this set, which has to be copied from their new nodes.
+    /// The ranks restart from this set, which has to be copied from their new nodes.
     Resumed(Restart),
-    /// The first set of this attempt after this one is the next to be offered.
+    /// Waits for the attempt's first set after the given one, to offer it next.
     Waiting(Option<Restart>),
     Offered(Restart),
     /// The offer of this set is answered.
     Answered(Restart),
-    /// The other nodes are told that this is the newest set here.
+    /// This set was announced to the other nodes as the newest on this node.
     Comparing(Restart),
 }
 
@@ -63,7 +63,7 @@ pub struct SetAgreement {
 }
 
 impl SetAgreement {
-    /// `from`: the set that the attempt goes on from.
+    /// `from` is the checkpoint set from which the attempt restarts.
     #[must_use]
     pub fn new(attempt: Attempt, from: Option<Restart>) -> Self {
         Self {
@@ -73,7 +73,8 @@ impl SetAgreement {
         }
     }
 
-    /// This node's part of the next exchange, if that is due. `sets`: the complete sets here, oldest first.
+    /// Returns this node's contribution to the next exchange, if one is due. `sets` are the complete local sets, oldest
+    /// first.
     pub fn on_sets(
         &mut self,
         subtasks: &[SubtaskId],
@@ -94,7 +95,7 @@ impl SetAgreement {
         Some(SetPart { set, safe: self.safe.filter(|safe| *safe != set), subtasks: subtasks.to_vec() })
     }
 
-    /// Takes the parts of all nodes.
+    /// Handles the contributions of all nodes.
     pub fn on_answer(&mut self, parts: &[SetPart]) {
         match self.phase {
             AgreementPhase::Offered(set) => {
@@ -146,7 +147,8 @@ mod tests {
         Restart { attempt: Attempt(1), step }
     }
 
-    /// Nodes save a set at these intervals, and keep two besides the held ones. Returns the last safe set.
+    /// Simulates nodes that save a set at these intervals, and keep two besides the held ones. Returns the last safe
+    /// set.
     fn run(intervals: [u64; 2], damaged: u64) -> Option<Restart> {
         let mut nodes = intervals.map(|every| (every, SetAgreement::new(Attempt(1), None), Vec::new(), None));
         for tick in 1..=2000 {

@@ -9,14 +9,14 @@ use dc_model::{Attempt, SubtaskId};
 use dc_spool::progress::Progress;
 use std::time::{Duration, Instant};
 
-/// Interval at which the slot of an asked attempt is read.
+/// Interval at which an attempt's progress slot is polled after a checkpoint request.
 const LOOKS_APART: Duration = Duration::from_millis(20);
 
-/// An open request.
+/// A checkpoint request that the attempt has not fulfilled yet.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Asked {
     key: AttemptKey,
-    /// The count of checkpoints that answers it.
+    /// The checkpoint count at which the request is fulfilled.
     checkpoints: u64,
     until: Instant,
 }
@@ -50,7 +50,7 @@ impl Starter {
         }
     }
 
-    /// What a running attempt has in its slot. In a gang the slot may name another subtask of the rank.
+    /// Reads a running attempt's progress slot. In a gang the slot may name another subtask of the rank.
     fn progress_of(&self, key: AttemptKey) -> Option<Progress> {
         let entry =
             self.table.get(key).filter(|entry| matches!(entry.state, State::Running | State::Lingering))?;

@@ -1,5 +1,5 @@
-//! The additions for batch scripts, which no command watches: dc's lines in their output, their ends on disk,
-//! and their TMPDIR.
+//! Support for batch scripts, which run unattended: dc's messages in their output, their exit status on disk, and their
+//! TMPDIR.
 
 use super::Starter;
 use super::attempt::State;
@@ -18,12 +18,12 @@ use std::io::Write;
 use std::os::fd::BorrowedFd;
 use std::time::{Duration, Instant};
 
-/// Most ends are acknowledged within this time, and then cost no write.
+/// Delay before a script's end is saved to disk. Most ends are acknowledged sooner, and then cost no write.
 const SAVE_AFTER: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Default)]
 pub struct Scripts {
-    /// The lines of reruns that are about to be launched.
+    /// Messages for reruns that are about to be launched.
     remarks: HashMap<SubtaskId, String>,
     pub(super) tmpdirs: Option<TmpDirs>,
 }
@@ -34,7 +34,7 @@ impl Starter {
     }
 
     pub(super) fn on_remark(&mut self, subtask: SubtaskId, attempt: dc_model::Attempt, text: String) {
-        // An attempt that has ended is not told that it is stopped.
+        // Reap first, so that an attempt that has already ended gets no message about being stopped.
         self.on_children();
         match self.table.of_subtask(subtask, attempt) {
             Some(key) if self.is_lingering_script(key) => {}
@@ -56,10 +56,10 @@ impl Starter {
             && self.table.get(key).is_some_and(|it| !self.scripts.remarks.contains_key(&it.launch.subtask))
     }
 
-    /// Writes the line that precedes a launch, and keeps a script's standard error for further ones.
+    /// Writes the message that precedes a launch, and keeps a script's standard error open for further ones.
     pub(super) fn keep_stderr(&mut self, key: AttemptKey, stderr: BorrowedFd<'_>) {
         let is_script = self.is_script();
-        // An emptied file has no earlier run to set apart.
+        // A truncated file has no earlier run to separate from.
         let is_emptied =
             self.hello.as_ref().is_some_and(|it| it.options.open_mode == Some(OpenMode::Truncate));
         let Some(entry) = self.table.get_mut(key) else { return };
@@ -75,12 +75,13 @@ impl Starter {
 
     pub(super) fn remark(&self, key: AttemptKey, text: &str) {
         if let Some(mut stderr) = self.table.get(key).and_then(|entry| entry.stderr.as_ref()) {
-            // The job's state and the books have the same fact.
+            // A failed write is harmless: the job's state and the accounting record the same fact.
             let _ = stderr.write_all(format!("dc: {text}\n").as_bytes());
         }
     }
 
-    /// For a script, notes where its directories are. For a step, makes that of its script on this node.
+    /// For a script, records where its temporary directories are. For a step, creates its script's directory on this
+    /// node.
     pub(super) fn prepare_tmpdirs(&mut self, hello: &Hello) {
         let (Some(serve), Some(job)) = (&self.serve, &mut self.job) else { return };
         self.scripts.tmpdirs = TmpDirs::new(hello, &serve.dir);
@@ -91,7 +92,7 @@ impl Starter {
         }
     }
 
-    /// Makes the directory of a script's attempt; gives the variables that name it.
+    /// Creates the TMPDIR of a script's attempt; returns the variables that name it.
     pub(super) fn make_tmpdir(&mut self, key: AttemptKey) -> Result<Vec<CString>, Refused> {
         let (Some(dirs), Some(entry)) = (&self.scripts.tmpdirs, self.table.get(key)) else {
             return Ok(Vec::new());
@@ -109,7 +110,7 @@ impl Starter {
         self.scripts.tmpdirs.take().into_iter().for_each(TmpDirs::finish);
     }
 
-    /// An attempt has ended by itself, and its report is the newest.
+    /// Schedules saving the newest report, which is the end of an attempt that ended by itself.
     pub(super) fn want_ends_saved(&mut self) {
         if self.is_script() {
             self.timers
@@ -117,7 +118,7 @@ impl Starter {
         }
     }
 
-    /// Saves all kept ends, unless report `seq` is acknowledged or saved already.
+    /// Saves all unacknowledged end reports, unless report `seq` is already acknowledged or saved.
     pub(super) fn save_ends(&mut self, seq: u64) {
         let (Some(serve), ledger) = (&mut self.serve, self.control.ledger()) else { return };
         if seq <= ledger.acked_seq().max(serve.saved_seq) {

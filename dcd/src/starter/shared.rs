@@ -1,5 +1,4 @@
-//! A file that several ranks write into, a whole line at a time. In a cluster they may be on several nodes: see
-//! `turns.rs`.
+//! An output file that several ranks append to, a whole line at a time. For ranks on several nodes see `file_lock.rs`.
 
 use super::file_lock::FileLock;
 use super::files::{FileTrouble, write_all};
@@ -26,7 +25,7 @@ struct Inner {
 }
 
 impl SharedFile {
-    /// Wraps an open file. `cursor` tells how its last line ends; `turns` is set if other nodes write it too.
+    /// Wraps an open file. `cursor` describes how its last line ends; `file_lock` is set if other nodes write it too.
     #[must_use]
     pub fn new(
         name: &[u8],
@@ -39,8 +38,8 @@ impl SharedFile {
         Self { name: name.to_vec(), label, inner: Mutex::new(inner) }
     }
 
-    /// Called before a stream's first output: removes the content of an earlier job, even if no rank ever
-    /// writes. Then writes a line of dc's own, after terminating any unfinished line.
+    /// Prepares for a stream's first output: removes an earlier job's content, even if no rank ever writes. Then
+    /// terminates any unfinished line and writes dc's marker line.
     pub fn begin(&self, mark: Option<&str>) -> Result<(), FileTrouble> {
         if mark.is_none() && !self.inner().turns.as_ref().is_some_and(FileLock::is_first) {
             return Ok(());
@@ -62,7 +61,7 @@ impl SharedFile {
         })
     }
 
-    /// A notice about failed locks, once.
+    /// Returns a warning about failed locks, only once.
     #[must_use]
     pub fn warning(&self) -> Option<String> {
         let errno = self.inner().turns.as_ref().and_then(FileLock::trouble)?;

@@ -1,4 +1,4 @@
-//! Signals that are passed on to ranks without stopping them: those that dcrun received, a warning before the
+//! Signals that are forwarded to ranks without stopping the attempt: those that dcrun received, a warning before the
 //! time limit, and SIGSTOP and SIGCONT when dcrun is stopped by its terminal.
 
 use super::Starter;
@@ -10,7 +10,7 @@ use dc_model::SubtaskId;
 use nix::libc::{SIGCONT, SIGSTOP};
 
 impl Starter {
-    /// A script's warning is for its steps: signals the ranks of the dcruns that run below it.
+    /// Signals the ranks of the dcruns below a script, because a script's warning signal is meant for its steps.
     fn signal_inner_ranks(&mut self, signal: u8, only: Option<SubtaskId>) {
         let is_meant = |entry: &Entry| only.is_none_or(|only| entry.launch.subtask == only);
         let mut keys = self.table.keys();
@@ -80,7 +80,7 @@ impl Starter {
             return;
         }
         if let Some(process) = self.table.get(key).and_then(|entry| entry.process) {
-            // Its group may not exist yet.
+            // The process group may not exist yet.
             if signal_group(process.pid, SIGSTOP as u8).is_err() {
                 let _ = signal_process(process.pid, SIGSTOP as u8);
             }

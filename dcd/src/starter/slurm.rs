@@ -17,12 +17,12 @@ use std::time::{Duration, Instant};
 /// Slurm ends a job with SIGCONT to all its processes, and SIGTERM within this time.
 const TERM_FOLLOWS: Duration = Duration::from_millis(200);
 const LOOK_AGAIN: Duration = Duration::from_millis(2);
-/// dcd passes on a signal of the step within this time.
+/// dcd forwards a signal of the step within this time.
 const ECHO_FOLLOWS: Duration = Duration::from_secs(2);
 /// Slurm may signal a rank before its starter. The starter waits this long for its own SIGTERM if a rank has died of one.
 const TERM_AFTER_DEATH: Duration = Duration::from_secs(1);
-/// A rank that catches SIGTERM may exit with any status. Such an end waits for a hundredth of the rank's time, within these
-/// bounds; shorter ranks do not wait.
+/// A rank that catches SIGTERM may exit with any status. Its end is held back for a hundredth of its run time, within
+/// these bounds; shorter ranks do not wait.
 const TERM_AFTER_EXIT: [Duration; 2] = [Duration::from_millis(10), Duration::from_millis(50)];
 
 const OF_NODE: [&str; 3] = ["SLURMD_NODENAME", "SLURM_CPUS_ON_NODE", "SLURM_TOPOLOGY_ADDR"];
@@ -38,7 +38,7 @@ static IS_INSIDE: LazyLock<bool> =
     LazyLock::new(|| std::env::var_os("SLURMD_NODENAME").is_some() && !dc_command::slurm::is_in_dc_job());
 
 thread_local! {
-    /// When each signal has last come to the starter itself.
+    /// When the starter itself last received each signal.
     static RECEIVED: RefCell<BTreeMap<i32, Instant>> = const { RefCell::new(BTreeMap::new()) };
 }
 
@@ -63,7 +63,7 @@ pub fn localised(env: &[Vec<u8>], hello: &Hello, place: &Place) -> Vec<Vec<u8>> 
     env
 }
 
-/// Whether Slurm follows this process by a control group. It cannot remove that while it holds another one.
+/// Whether Slurm tracks this process by a cgroup. Slurm cannot remove its cgroup while that contains another one.
 pub fn has_group() -> bool {
     *IS_INSIDE && std::fs::read_to_string("/proc/self/cgroup").is_ok_and(|groups| groups.contains("/step_"))
 }
@@ -73,7 +73,7 @@ impl Starter {
     /// stopped them: their ends are neither failures nor successes.
     pub(super) fn read_signals(&mut self) {
         if !*IS_INSIDE {
-            // One is enough: all children are reaped, however many signals are pending.
+            // One read is enough: all children are reaped, however many signals are pending.
             let signal = self.signals.read_signal().ok().flatten();
             if signal.is_some_and(|info| info.ssi_signo as i32 == SIGTERM) && self.note_terminated() {
                 self.stop_all(SIGTERM as u8);
@@ -93,8 +93,8 @@ impl Starter {
         }
     }
 
-    /// Whether Slurm has just sent this signal to all processes of the step, and so to the ranks. It signals only dcd
-    /// where it follows processes by control groups, and dcd cannot tell the difference.
+    /// Whether Slurm has just sent this signal to all processes of the step, including the ranks. Where Slurm tracks
+    /// processes by cgroups it signals only dcd, and dcd cannot tell the difference.
     pub(super) fn has_reached_ranks(&mut self, signal: u8) -> bool {
         if !*IS_INSIDE {
             return false;
@@ -104,7 +104,7 @@ impl Starter {
         received.is_some_and(|at| at.elapsed() < ECHO_FOLLOWS)
     }
 
-    /// How long the end of a child waits for a SIGTERM that Slurm may be sending to all processes of the step.
+    /// How long to delay handling a child's exit, in case Slurm is sending SIGTERM to all processes of the step.
     pub(super) fn wait_for_sigterm(&self, pid: Pid, end: End) -> Option<Duration> {
         const TERM: u8 = SIGTERM as u8;
         let entry = self.table.get(IS_INSIDE.then(|| self.table.of_pid(pid))??)?;
@@ -116,7 +116,8 @@ impl Starter {
         Some((ran / 100).min(most)).filter(|wait| *wait >= least)
     }
 
-    /// The ends wait for the Stop of dcd or dcrun. A scheduler that heard of them first would launch the ranks again.
+    /// Holds back the ranks' ends until dcd or dcrun sends `Stop`. A scheduler that saw the ends first would relaunch
+    /// the ranks.
     fn on_terminated(&mut self) {
         self.note_terminated();
         for key in self.table.keys() {

@@ -59,9 +59,9 @@ pub struct Starter {
 }
 
 impl Starter {
-    /// Starts a starter in a new session, with an empty signal mask and no ignored signals (ranks inherit
-    /// both), sharing standard error. It carries the job's tag, so that [`dc_host::sweep::sweep_job`] finds it
-    /// too: a starter that briefly outlives dcrun must not launch anything while the next run is starting.
+    /// Starts a starter in a new session, with an empty signal mask and no ignored signals (ranks inherit both),
+    /// sharing standard error. The starter carries the job's tag, so that [`dc_host::sweep::sweep_job`] finds it too:
+    /// one that briefly outlives dcrun must not launch anything while the next run is starting.
     pub fn spawn(exe: &Path, progress: BorrowedFd<'_>, job: JobUuid) -> Result<Self, SpawnError> {
         let pair = || UnixStream::pair().map_err(SpawnError::Sockets);
         let ((control, its_control), (output, its_output)) = (pair()?, pair()?);
@@ -132,7 +132,7 @@ fn try_spawn(exe: &Path, sources: &[(OwnedFd, i32)], job: JobUuid) -> nix::Resul
     posix_spawn(exe, &actions, &attributes, &words, &environment(job, None))
 }
 
-/// New session, empty signal mask, no ignored signals.
+/// Spawn attributes: a new session, an empty signal mask, no ignored signals.
 fn attributes() -> nix::Result<PosixSpawnAttr> {
     let mut attributes = PosixSpawnAttr::init()?;
     let session = PosixSpawnFlags::from_bits_retain(i32::from(libc::POSIX_SPAWN_SETSID));
@@ -149,8 +149,8 @@ fn c_string(text: &OsStr) -> nix::Result<CString> {
     CString::new(text.as_bytes()).map_err(|_| nix::errno::Errno::EINVAL)
 }
 
-/// Starts a starter that serves a directory (see [`crate::starter::client::start`]). What it prints before it serves
-/// goes to `said`.
+/// Starts a starter that serves a directory (see [`crate::starter::client::start`]). Its output before it serves goes
+/// to the given descriptor.
 pub(crate) fn spawn_server(
     exe: &Path,
     job: JobUuid,

@@ -1,15 +1,17 @@
-//! Which processes of an attempt get the signal that stops it. It must reach a program behind any wrappers, and must
-//! not take away what that program needs during its grace: the reader of its output, or its MPI's launcher. No I/O.
+//! Decides which processes of an attempt get the stop signal. The signal must reach a program behind any wrappers, and
+//! must not kill what that program needs during its grace period: the reader of its output, or its MPI launcher. No
+//! I/O.
 
 use dc_host::process::tree::TreeProcess;
 use nix::unistd::Pid;
 
-/// The beginnings of the names of MPI launchers and their daemons. They kill their ranks a second after a signal, or
-/// after the end of one rank.
+/// Name prefixes of MPI launchers and their daemons. These kill their ranks a second after a signal, or after the end
+/// of one rank.
 const LAUNCHERS: [&str; 8] =
     ["mpirun", "mpiexec", "orterun", "prterun", "orted", "prted", "hydra_pmi_proxy", "pmi_proxy"];
 
-/// Programs that pass the signal on to their children. A launcher among these would cut its ranks' grace short.
+/// Programs that forward the signal to their children. A launcher among the children would cut its ranks' grace period
+/// short.
 const FORWARDERS: [&str; 3] = ["timeout", "make", "gmake"];
 
 #[must_use]
@@ -17,30 +19,30 @@ pub fn is_mpi_launcher(process_name: &str) -> bool {
     LAUNCHERS.iter().any(|name| process_name.starts_with(name))
 }
 
-/// Filters that hold data back until their input ends. They catch a signal only to clean up, and then die of it.
+/// Filters that buffer data until their input ends. They catch a signal only to clean up, and then die of it.
 const BUFFERING_FILTERS: [&str; 9] =
     ["gzip", "pigz", "bzip2", "pbzip2", "lbzip2", "xz", "zstd", "lz4", "sort"];
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum StopAction {
     Signal,
-    /// No signal: it ends after the process that it serves, or its parent passes the signal on.
+    /// Send no signal: the process ends after the one that it serves, or its parent forwards the signal.
     Spare,
-    /// A wrapper between a launcher and its program, one that would signal the launcher, or one that collects a
-    /// program's output: it is suspended, and signalled when the programs have ended.
+    /// Suspend the process, and signal it when the programs have ended. For a wrapper between a launcher and its
+    /// program, one that would signal the launcher, or one that collects a program's output.
     Suspend,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StopPlan {
-    /// For each process of the tree.
+    /// The action for each process of the tree.
     pub actions: Vec<StopAction>,
     /// The programs behind suspended wrappers.
     pub awaited: Vec<Pid>,
 }
 
 impl StopPlan {
-    /// `group`: the process group of the rank.
+    /// Plans the stop of a process tree; `group` is the rank's process group.
     #[must_use]
     pub fn of(tree: &[TreeProcess], group: Pid) -> Self {
         let is_filter = |at: usize| BUFFERING_FILTERS.contains(&&*tree[at].name);
@@ -57,8 +59,8 @@ impl StopPlan {
             forwards_to_launcher[at] = FORWARDERS.contains(&&*tree[at].name);
         }
 
-        // A program that handles the signal is in charge of its children outside of the rank's group, as timeout(1) is.
-        // Shells pass no signal on.
+        // A program that handles the signal is responsible for its children outside the rank's group, as timeout(1)
+        // is. Shells forward no signals.
         let passes_on =
             |at: usize| survives(at) && !tree[at].is_shell && !is_launcher[at] && !forwards_to_launcher[at];
         // A launcher puts its ranks into groups of their own, of which the programs above it know nothing.
@@ -96,7 +98,7 @@ impl StopPlan {
             if actions[program] == StopAction::Suspend {
                 continue;
             }
-            // Its output may pass through filters first.
+            // The program's output may pass through filters first.
             let filter = |at: &usize| {
                 let printed = tree[*at].prints?;
                 (0..tree.len())
@@ -127,9 +129,9 @@ impl StopPlan {
 mod tests {
     use super::*;
 
-    /// Each process: `NAME[!] PARENT GROUP [<PIPE] [>PIPE] [$PIPE]`, with `!` if it survives the signal; its pid is its
-    /// index, its first `>` is its standard output, and `$` is another pipe that it reads.
-    /// Gives the names that are not signalled: `-NAME` if spared, `~NAME` if suspended, `+NAME` if awaited.
+    /// Each process is `NAME[!] PARENT GROUP [<PIPE] [>PIPE] [$PIPE]`, with `!` if it survives the signal; its pid is
+    /// its index, its first `>` is its standard output, and `$` is another pipe that it reads. Returns the exceptions:
+    /// `-NAME` if spared, `~NAME` if suspended, `+NAME` if awaited.
     fn exceptions(processes: &str) -> String {
         let process = |(at, line): (usize, &str)| {
             let words: Vec<_> = line.split_whitespace().collect();

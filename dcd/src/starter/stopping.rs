@@ -1,4 +1,4 @@
-//! Sends the signal that stops an attempt, as `stop_plan` says.
+//! Sends the stop signal to an attempt's processes, according to `stop_plan`.
 
 use super::Starter;
 use super::stop_plan::{StopAction, StopPlan};
@@ -21,12 +21,12 @@ pub struct SuspendedWrappers {
 }
 
 fn signal_and_continue(pid: Pid, signal: u8) {
-    // It may have ended meanwhile.
+    // The process may have ended meanwhile.
     let _ = signal_process(pid, signal).and_then(|()| signal_process(pid, SIGCONT as u8));
 }
 
 impl Starter {
-    /// Signals the processes of an attempt, other than spawned ones. `group`: that of its rank.
+    /// Signals the processes of an attempt, except MPI-spawned ones. `group` is its rank's process group.
     pub(super) fn signal_processes(&mut self, key: AttemptKey, group: Pid, signal: u8) {
         let spawned = self.spawned_pids(key);
         let mut roots = self.processes_of(key);
@@ -51,7 +51,7 @@ impl Starter {
         for process in with(StopAction::Signal).filter(|process| !is_whole || process.group != group) {
             signal_and_continue(process.pid, signal);
         }
-        // Only if they are stopped: mpirun passes SIGCONT on, also to suspended wrappers.
+        // Only stopped processes get SIGCONT: mpirun forwards it, also to suspended wrappers.
         for process in with(StopAction::Spare).filter(|it| it.group == group && work::is_stopped(it.pid)) {
             let _ = signal_process(process.pid, SIGCONT as u8);
         }
@@ -63,7 +63,7 @@ impl Starter {
         }
     }
 
-    /// Lets suspended wrappers have their signal, if their programs have ended.
+    /// Signals and resumes the suspended wrappers, if their programs have ended.
     pub(super) fn on_look_at_wrappers(&mut self, key: AttemptKey, now: Instant) {
         let Some(entry) = self.table.get_mut(key).filter(|entry| entry.state.holds_cores()) else { return };
         entry.suspended.programs.retain(|pid| tree::is_alive(*pid));

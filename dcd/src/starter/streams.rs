@@ -1,5 +1,5 @@
-//! The pipes of the ranks: read as they fill, cut into lines, framed for dcrun. A stream outlives its rank
-//! until it has ended, or until the time for other processes that still hold it is over.
+//! The ranks' output pipes: read as they fill, split into lines, and framed for dcrun. A stream outlives its rank until
+//! end of file, or until the timeout for other processes that hold it open.
 
 use super::lines::Lines;
 use super::output::OutputSocket;
@@ -31,16 +31,16 @@ new_key_type! {
     pub struct StreamKey;
 }
 
-/// How long a stream is still read.
+/// The stage in a stream's life, which decides how long it is still read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Phase {
-    /// Its process is held before its exec, and may never get there: the end of the pipe does not count yet.
+    /// The process is prelaunched and may never exec: end of file is not reported yet.
     Held,
-    /// As `Held`, and the pipe has ended.
+    /// Like `Held`, and end of file was reached.
     HeldOver,
-    /// As long as its rank runs.
+    /// The rank is running.
     Open,
-    /// Its rank has ended: read until the pipe ends, or the timer fires.
+    /// The rank has ended: read until end of file, or until the timer fires.
     Draining,
     /// The timer has fired: only what was in the pipe when the rank ended is read.
     Owed,
@@ -61,7 +61,7 @@ struct Stream {
 }
 
 impl Stream {
-    /// Whether all is delivered that the rank wrote before it ended.
+    /// Whether everything that the rank wrote before it ended is delivered.
     fn is_settled(&self) -> bool {
         let is_empty =
             || poll(&mut [PollFd::new(self.pipe.as_fd(), PollFlags::POLLIN)], PollTimeout::ZERO) == Ok(0);
@@ -86,7 +86,7 @@ pub struct Streams {
     epoll: Epoll,
     streams: SlotMap<StreamKey, Stream>,
     scratch: Box<[u8]>,
-    /// Output is passed on as it is read, not line by line.
+    /// Output is forwarded as it is read, not line by line.
     unbuffered: bool,
 }
 
@@ -97,19 +97,19 @@ impl Streams {
         Ok(Self { epoll, streams: SlotMap::with_key(), scratch, unbuffered: false })
     }
 
-    /// From here on output is passed on as it is read, not line by line.
+    /// Forwards further output as it is read, not line by line.
     pub fn pass_on_at_once(&mut self) {
         self.unbuffered = true;
     }
 
-    /// Creates the pipe for a stream of an attempt; returns the rank's end, and the key of ours.
+    /// Creates the pipe for a stream of an attempt; returns the rank's end and the stream's key.
     pub fn open(&mut self, launch: &Launch, stderr: bool) -> nix::Result<(OwnedFd, StreamKey)> {
         let (ours, theirs) = pipe2(OFlag::O_CLOEXEC)?;
         Ok((theirs, self.add(ours, launch, stderr)?))
     }
 
-    /// The same for standard output on a terminal, where C and Fortran write each line at once. Without a free
-    /// terminal it is a pipe.
+    /// Creates a pseudo-terminal for standard output, so that C and Fortran flush each line. Falls back to a pipe if no
+    /// terminal is free.
     pub fn open_terminal(&mut self, launch: &Launch) -> nix::Result<(OwnedFd, StreamKey)> {
         let Ok((ours, theirs)) = raw_terminal() else { return self.open(launch, false) };
         let key = self.add(ours, launch, false)?;
@@ -144,8 +144,8 @@ impl Streams {
         keys.into_iter().flatten().for_each(|key| drop(self.take(key)));
     }
 
-    /// Marks streams of a held process: their end is not reported until its exec, since another process may
-    /// be created in its place.
+    /// Marks the streams of a prelaunched process. End of file is not reported before its exec, since another process
+    /// may be created in its place.
     pub fn hold(&mut self, keys: [Option<StreamKey>; 2]) {
         for key in keys.into_iter().flatten() {
             if let Some(stream) = self.streams.get_mut(key) {
@@ -154,7 +154,7 @@ impl Streams {
         }
     }
 
-    /// The held process has executed: from here on its streams are a rank's.
+    /// Turns the streams of a prelaunched process that has called exec into ordinary ones.
     pub fn let_go(&mut self, keys: [Option<StreamKey>; 2], out: &mut OutputSocket) {
         for key in keys.into_iter().flatten() {
             let Some(stream) = self.streams.get_mut(key) else { continue };
@@ -166,7 +166,7 @@ impl Streams {
         }
     }
 
-    /// Handles the end of a pipe. That of a held process is not reported yet, and no longer watched.
+    /// Handles end of file. For a prelaunched process it is not reported yet, and the pipe is no longer polled.
     fn on_end(&mut self, key: StreamKey, out: &mut OutputSocket) {
         match self.streams.get_mut(key) {
             Some(stream) if matches!(stream.phase, Phase::Held | Phase::HeldOver) => {
@@ -177,8 +177,8 @@ impl Streams {
         }
     }
 
-    /// Removes a stream. It must be removed from epoll explicitly: a held child has a copy of the pipe until
-    /// it closes it, and epoll would report the end all the while.
+    /// Removes a stream, explicitly also from epoll: a prelaunched child still has a copy of the pipe, and epoll would
+    /// keep reporting end of file.
     fn take(&mut self, key: StreamKey) -> Option<Stream> {
         let stream = self.streams.remove(key)?;
         let _ = self.epoll.delete(&stream.pipe);
@@ -209,7 +209,7 @@ impl Streams {
         }
     }
 
-    /// The rank has ended: delivers what is in the pipe, and what follows within [`DRAIN_MAX`].
+    /// Handles the rank's end: delivers what is in the pipe, and what follows within [`DRAIN_TIMEOUT`].
     pub fn on_rank_ended(
         &mut self,
         key: StreamKey,
@@ -218,7 +218,7 @@ impl Streams {
         timers: &mut Timers,
     ) {
         self.let_go([Some(key), None], out);
-        // Mostly the pipe's end follows directly after its last output.
+        // End of file usually follows directly after the last output.
         for _ in 0..2 {
             if !out.is_full() {
                 self.read(key, out);
@@ -235,7 +235,7 @@ impl Streams {
         }
     }
 
-    /// The time for other processes that hold the pipe is over: closes it once all owed bytes are delivered.
+    /// Stops waiting for other processes that hold the pipe open: closes it once the remaining bytes are delivered.
     pub fn on_drain_over(&mut self, key: StreamKey, out: &mut OutputSocket) {
         let Some(stream) = self.streams.get_mut(key) else { return };
         stream.phase = Phase::Owed;
@@ -244,7 +244,7 @@ impl Streams {
         }
     }
 
-    /// Reads once, so that no rank keeps the loop from the others.
+    /// Reads only once, so that one rank cannot starve the others.
     fn read(&mut self, key: StreamKey, out: &mut OutputSocket) {
         let Some(stream) = self.streams.get_mut(key) else { return };
         let room = match stream.phase {
@@ -271,7 +271,7 @@ impl Streams {
         }
     }
 
-    /// Each stream ends with exactly one last frame, empty where its last line was whole.
+    /// Closes a stream with exactly one final frame, which is empty if the last line was complete.
     fn close(&mut self, key: StreamKey, out: &mut OutputSocket) {
         let Some(mut stream) = self.take(key) else { return };
         let bytes = stream.lines.finish();

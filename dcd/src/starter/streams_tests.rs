@@ -1,4 +1,5 @@
-//! A held process may end without having been a rank: its pipes' end is not that of the rank's streams.
+//! Tests of output pipes, mainly that end of file from a prelaunched process that never ran does not end the rank's
+//! streams.
 
 use super::*;
 use dc_model::CpuSet;
@@ -43,7 +44,7 @@ impl Fixture {
         self.streams.open(&launch(), false).unwrap()
     }
 
-    /// What the reader gets from the readable pipes: bytes, and whether they are the last.
+    /// Returns the frames that the reader gets from the readable pipes: the bytes, and whether they are the last.
     fn told(&mut self) -> Vec<(Vec<u8>, bool)> {
         self.streams.on_readable(&mut self.out);
         self.out.flush();
@@ -98,7 +99,7 @@ fn one_that_has_gone_on_has_its_end_however_late_that_is_seen() {
     }
 }
 
-/// The kernel tells of at most 4,095 of a terminal's bytes.
+/// The kernel reports at most 4,095 readable bytes for a terminal.
 #[test]
 fn a_terminal_that_another_process_holds_is_emptied_and_closed() {
     let mut it = Fixture::new();

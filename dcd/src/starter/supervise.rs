@@ -1,4 +1,4 @@
-//! Feeds events to the state machine of an attempt (`attempt`), and carries out the acts it returns.
+//! Feeds events to the attempt state machine, and carries out the actions that it returns.
 
 use super::Starter;
 use super::attempt::{Act, Event, State, next};
@@ -28,7 +28,7 @@ const GONE: Refused = Refused { stage: LaunchStage::Clone, errno: nix::errno::Er
 pub(super) struct Made<T> {
     pub it: T,
     pub ends: RankEnds,
-    /// Its own environment and arguments.
+    /// The launch's own environment and arguments.
     pub strings: [Vec<CString>; 2],
 }
 
@@ -37,7 +37,7 @@ pub(super) struct Made<T> {
 pub(super) struct Strings {
     pub variables: Vec<CString>,
     args: Vec<CString>,
-    /// In place of the job's.
+    /// Overrides the job's program.
     program: Option<CString>,
 }
 
@@ -58,7 +58,7 @@ impl Starter {
                 // Stopped for running too long: this counts as the attempt's own failure.
                 report.stopped &= !entry.is_late;
                 if let (State::Lingering, Event::Exited, Some(process)) = (was, event, entry.process) {
-                    // The processes it left behind were a part of its work.
+                    // The leftover processes count towards the attempt's run time.
                     report.ran_ns = u64::try_from(process.since.elapsed().as_nanos()).unwrap_or(u64::MAX);
                 }
             }
@@ -70,7 +70,7 @@ impl Starter {
         }
     }
 
-    /// Carries out one act; returns the event that results from it at once, if any.
+    /// Carries out one action; returns the event that follows from it immediately, if any.
     fn act(&mut self, key: AttemptKey, act: Act) -> Option<Event> {
         match act {
             Act::Pick => return self.pick(key),
@@ -116,7 +116,7 @@ impl Starter {
         None
     }
 
-    /// A first attempt has no checkpoint to go on from.
+    /// Requests the checkpoint to restart from. A first attempt has none.
     fn pick(&mut self, key: AttemptKey) -> Option<Event> {
         let is_of_gang = self.is_of_gang(key);
         let (Some(entry), Some(job)) = (self.table.get(key), &mut self.job) else { return None };
@@ -187,7 +187,7 @@ impl Starter {
         Ok(Strings { variables: own, args, program })
     }
 
-    /// Makes the pipes and everything else a launch needs, and passes it to `how`.
+    /// Prepares the pipes and everything else that a launch needs, and passes the plan to `how`.
     pub(super) fn make<T>(
         &mut self,
         key: AttemptKey,
@@ -231,7 +231,7 @@ impl Starter {
         }
     }
 
-    /// Reports what the launch found out: refused memory preference, a different binding.
+    /// Reports problems found during the launch: a refused NUMA policy, or a different CPU binding.
     pub(super) fn on_launched(&mut self, key: AttemptKey, launched: &Launched) {
         let Some(entry) = self.table.get_mut(key) else { return };
         let launch = &mut entry.launch;
@@ -244,7 +244,7 @@ impl Starter {
         if let Some(found) = &launched.bound
             && *found != launch.cpus
         {
-            // From here on the CPUs it got count as its binding, so that this is reported once.
+            // The actual CPUs become the binding, so that the difference is reported only once.
             let wanted = std::mem::replace(&mut launch.cpus, found.clone());
             let (subtask, rank, found) = (launch.subtask, launch.rank, found.clone());
             self.control.tell(&FromStarter::Rebound { subtask, rank, wanted, found });
@@ -339,11 +339,11 @@ impl Starter {
         }
     }
 
-    /// Reads the progress (in memory) and a result (one call if there is none) at once; the rest is looked up
-    /// by a thread.
+    /// Collects an ended attempt's progress (in memory) and result (one system call if there is none). Checkpoints are
+    /// looked up by a helper thread.
     pub(super) fn look_up(&mut self, key: AttemptKey) -> Option<Event> {
         if self.drains.holds(key) || self.awaits_footprint(key) {
-            // This is called again when its output is completely written, or its footprint is known.
+            // The lookup is repeated when the output is completely written, or the footprint is known.
             return None;
         }
         let (Some(entry), Some(job)) = (self.table.get_mut(key), &mut self.job) else { return None };
@@ -351,7 +351,7 @@ impl Starter {
         let own_files = std::mem::take(&mut entry.own_files);
         let report = entry.report.as_mut()?;
         if let Some(trouble) = own_files.iter().find_map(|file| file.check_room().err()) {
-            // An attempt that failed by itself keeps its outcome: the lack of room may be why it failed.
+            // An attempt that failed by itself keeps its outcome: the full disk may be why it failed.
             if report.outcome.success() {
                 entry.verdict.get_or_insert((LaunchStage::Output, trouble.errno as i32));
             }
@@ -382,12 +382,12 @@ impl Starter {
         Some(Event::Found)
     }
 
-    /// The attempt's cores are free: the attempt that waits for them is next.
+    /// Unblocks the successor that waits for this attempt's cores.
     fn free_follower(&mut self, key: AttemptKey) {
         self.freed.extend(self.table.take_follower(key));
     }
 
-    /// The result is still being synced: another subtask may start on the cores meanwhile.
+    /// Reports that another subtask may use the cores while the result is still being synced.
     fn tell_vacated(&mut self, key: AttemptKey) {
         if let Some(launch) = self.table.get(key).map(|entry| &entry.launch) {
             let (subtask, attempt) = (launch.subtask, launch.attempt);
@@ -417,7 +417,7 @@ impl Starter {
         self.reap_children(false);
     }
 
-    /// As [`Self::on_children`], but inside Slurm an end may have to wait.
+    /// Like [`Self::reap_exited_children`], but inside Slurm reaping may be delayed.
     pub(super) fn on_signals(&mut self) {
         self.read_signals();
         if self.reap_at.is_none_or(|at| at <= Instant::now()) {
@@ -460,7 +460,7 @@ impl Starter {
             let is_free = !entry.state.is_stopped_by_dc();
             let memory = self.memory.as_mut().filter(|_| is_free);
             let (outcome, memory_short) = outcome(end, entry.process, memory);
-            // A shell goes on after one of its commands was killed.
+            // A shell continues after one of its commands was killed.
             let has_run_out = is_free
                 && (is_script || !outcome.success())
                 && entry.group.as_ref().is_some_and(|it| it.has_run_out());
@@ -483,7 +483,7 @@ impl Starter {
         }
     }
 
-    /// Whether the programs behind an attempt's dead shell still have their grace.
+    /// Whether the programs behind an attempt's dead shell are still in their grace period.
     pub(super) fn is_leaving(&self, key: AttemptKey) -> bool {
         self.table.get(key).is_some_and(|entry| entry.state == State::Leaving)
     }
@@ -516,7 +516,7 @@ impl Starter {
         }
     }
 
-    /// Handles the answers of helper threads.
+    /// Handles the events from helper threads.
     pub(super) fn on_answers(&mut self) {
         for answer in self.lookups.take() {
             self.on_answer(answer);
@@ -562,8 +562,8 @@ impl Starter {
     }
 }
 
-/// How an attempt ended, and whether the kernel killed something for want of memory meanwhile. A shell whose
-/// command was killed exits with 128 + 9, and so do programs that imitate shells.
+/// Returns an attempt's outcome, and whether some other OOM kill happened meanwhile. A shell whose command was killed
+/// exits with 128 + 9, and so do programs that imitate shells.
 fn outcome(end: End, process: Option<Process>, memory: Option<&mut Memory>) -> (Outcome, bool) {
     const KILLED: u8 = SIGKILL as u8;
     const COMMAND_KILLED: u8 = dc_model::exit::SIGNAL_BASE + KILLED;

@@ -1,4 +1,4 @@
-//! The attempts that are not over, indexed by key, process and subtask.
+//! The table of live attempts, indexed by key, process and subtask.
 
 use super::attempt::State;
 use super::streams::StreamKey;
@@ -22,7 +22,7 @@ new_key_type! {
     pub struct AttemptKey;
 }
 
-/// What dcrun will be told of an attempt's end.
+/// The facts about an attempt's end that are reported to dcrun.
 #[derive(Clone, Copy, Debug)]
 pub struct Report {
     pub outcome: Outcome,
@@ -32,7 +32,7 @@ pub struct Report {
     pub checkpoint: Option<Restart>,
     pub progress_cells: u64,
     pub result: Option<ResultMeta>,
-    /// Whether the kernel killed something for want of memory meanwhile.
+    /// Whether an OOM kill happened on the node while the attempt ran.
     pub memory_short: bool,
     pub usage: Usage,
 }
@@ -54,68 +54,68 @@ impl Report {
     }
 }
 
-/// A process, once there is one.
+/// The main process of a launched attempt.
 #[derive(Clone, Copy, Debug)]
 pub struct Process {
     /// The pid, which is also the process group's number.
     pub pid: Pid,
-    /// When its exec succeeded, plus the time for which it was paused.
+    /// The time of the exec, plus the time for which the process was paused.
     pub since: Instant,
     pub streams: [Option<StreamKey>; 2],
 }
 
-/// An attempt that is not over.
+/// A live attempt.
 #[derive(Debug)]
 pub struct Entry {
     pub launch: Box<Launch>,
-    /// Its lane's number among those of this node.
+    /// The node-local rank number.
     pub local: u32,
     pub state: State,
-    /// The attempt that takes over its lane and cores.
+    /// The attempt that takes over this one's rank slot and cores.
     pub follower: Option<AttemptKey>,
-    /// The attempt whose lane and cores it takes over.
+    /// The attempt whose rank slot and cores this one takes over.
     pub forerunner: Option<AttemptKey>,
     /// Counts launches: an orphan first seen at some count cannot belong to a later launch.
     pub serial: u64,
-    /// The checkpoint it goes on from.
+    /// The checkpoint from which the attempt restarts.
     pub origin: Option<Origin>,
     pub process: Option<Process>,
     pub group: Option<dc_host::cgroup::ranks::RankGroup>,
-    /// Whether dcrun was told that it runs.
+    /// Whether the attempt's start was reported to dcrun.
     pub told_started: bool,
-    /// The signal by which dcrun wants it stopped.
+    /// The signal with which dcrun wants the attempt stopped.
     pub signal: u8,
-    /// Whether it is stopped because its time limit has passed.
+    /// Whether the attempt is being stopped for exceeding its time limit.
     pub is_late: bool,
-    /// The end of its queue's grace, if it is preempted: the job's own grace does not end before.
+    /// For a preempted attempt, the end of its queue's grace period. The job's own grace period does not end earlier.
     pub grace_end: Option<Instant>,
-    /// The offset at which it waits for more standard input.
+    /// The offset at which the rank waits for more standard input.
     pub wants_input_at: Option<u64>,
-    /// Why its streams failed, if they did: then the attempt has failed, however it ends.
+    /// An error, such as on a stream, that fails the attempt however its process ends.
     pub verdict: Option<(LaunchStage, i32)>,
     /// The files that the rank writes directly.
     pub own_files: Vec<Arc<OwnFile>>,
-    /// What is known of its end.
+    /// The end report, once the attempt's process has ended or failed to launch.
     pub report: Option<Report>,
-    /// The processes it left behind, while they are watched.
+    /// The activity of leftover processes, while they are watched.
     pub left: Option<Left>,
     /// A script's standard error, while it runs.
     pub stderr: Option<std::fs::File>,
-    /// Its usage when dc signalled it.
+    /// Resource usage at the time when dc signalled the attempt.
     pub sampled: Usage,
-    /// The CPU time of its spawned processes that have ended.
+    /// The CPU time of the attempt's MPI-spawned processes that have ended.
     pub spawned_cpu_us: u64,
-    /// The CPU time that its process used for earlier subtasks.
+    /// The CPU time that a persistent worker used for earlier subtasks.
     pub cpu_before_us: u64,
     pub outputs: super::next::Outputs,
     pub paused: Duration,
-    /// Whether it has written files, once that is decided.
+    /// Whether the attempt has written files, once that is decided.
     pub footprint: Option<FileFootprint>,
     pub suspended: super::stopping::SuspendedWrappers,
 }
 
 impl Entry {
-    /// The messages that tell dcrun of its end, once that is known.
+    /// The `Ended` message for dcrun, once the attempt has ended.
     #[must_use]
     pub fn ended(&self) -> Option<FromStarter> {
         let mut report = self.report?;
@@ -127,11 +127,11 @@ impl Entry {
         Some(ended(&self.launch, &report))
     }
 
-    /// Its entry in the list of attempts sent to a new connection.
+    /// Describes the attempt for the state that is sent to a new connection.
     #[must_use]
     pub fn known(&self) -> Known {
         let phase = match self.state {
-            // Its cores may belong to later attempts already.
+            // The attempt's cores may already belong to later attempts.
             State::Looking => KnownPhase::Ended,
             _ if self.told_started => KnownPhase::Running,
             _ => KnownPhase::Waiting,
@@ -140,7 +140,7 @@ impl Entry {
     }
 }
 
-/// The messages about an attempt's end.
+/// Builds the `Ended` message of an attempt.
 #[must_use]
 pub fn ended(launch: &Launch, report: &Report) -> FromStarter {
     FromStarter::Ended {
@@ -157,7 +157,7 @@ pub fn ended(launch: &Launch, report: &Report) -> FromStarter {
     }
 }
 
-/// All attempts that are not over.
+/// All live attempts of this starter.
 #[derive(Default, Debug)]
 pub struct Table {
     entries: SlotMap<AttemptKey, Entry>,
@@ -233,19 +233,19 @@ impl Table {
         }
     }
 
-    /// The process is reaped: its pid may be reused.
+    /// Forgets a reaped process, whose pid may be reused.
     pub fn forget_pid(&mut self, pid: Pid) {
         self.by_pid.remove(&pid);
     }
 
-    /// The process is reaped, but others of its group may be left.
+    /// Forgets a reaped process, but keeps tracking its group, which may have other members.
     pub fn keep_group(&mut self, pid: Pid) {
         if let Some(key) = self.by_pid.remove(&pid) {
             self.by_left_group.insert(pid, key);
         }
     }
 
-    /// No process of the group is waited for any more.
+    /// Stops tracking the process group of an attempt's leftovers.
     pub fn forget_group(&mut self, leader: Pid, key: AttemptKey) {
         if self.by_left_group.get(&leader) == Some(&key) {
             self.by_left_group.remove(&leader);
@@ -269,14 +269,14 @@ impl Table {
         self.by_pid.get(&pid).copied()
     }
 
-    /// This attempt of the subtask, if it is not over.
+    /// Finds this attempt of the subtask, if it is live.
     #[must_use]
     pub fn of_subtask(&self, subtask: SubtaskId, attempt: Attempt) -> Option<AttemptKey> {
         let key = *self.by_subtask.get(&subtask)?;
         (self.entries.get(key)?.launch.attempt == attempt).then_some(key)
     }
 
-    /// The subtask's attempt that is not over, whatever its number.
+    /// Finds the subtask's live attempt, whatever its number.
     #[must_use]
     pub fn key_of(&self, subtask: SubtaskId) -> Option<AttemptKey> {
         self.by_subtask.get(&subtask).copied()
@@ -287,7 +287,7 @@ impl Table {
         self.entries.keys().collect()
     }
 
-    /// The last in the chain of followers of an attempt; the attempt itself if it has none.
+    /// The last in an attempt's chain of successors; the attempt itself if it has none.
     #[must_use]
     pub fn last_behind(&self, key: AttemptKey) -> AttemptKey {
         let behind = |key: &AttemptKey| {
@@ -307,8 +307,8 @@ impl Table {
         }
     }
 
-    /// Removes the follower of an attempt, and returns it if it is its turn. If the attempt itself was still
-    /// waiting for its forerunner, the follower waits for that one instead.
+    /// Unlinks an attempt's successor, and returns it if it may start. If the attempt was itself still waiting for a
+    /// predecessor, the successor waits for that one instead.
     pub fn take_follower(&mut self, key: AttemptKey) -> Option<AttemptKey> {
         let entry = self.entries.get_mut(key)?;
         let (ahead, follower) = (entry.forerunner, entry.follower.take()?);

@@ -1,4 +1,4 @@
-//! The time limit of an attempt: after it the attempt is stopped, and has failed, however it ends.
+//! Enforces an attempt's time limit. An attempt that exceeds it is stopped and counts as failed, however it ends.
 
 use super::Starter;
 use super::attempt::{Event, State};
@@ -9,7 +9,7 @@ use nix::libc::SIGTERM;
 use std::time::{Duration, Instant};
 
 impl Starter {
-    /// An attempt has started: starts its timer.
+    /// Sets the time limit timer of an attempt that has started.
     pub(super) fn limit_time(&mut self, key: AttemptKey) {
         if let Some(left) = self.time_left(key) {
             self.timers.set(Instant::now() + left, Timer::Late(key));
@@ -30,14 +30,14 @@ impl Starter {
         }
     }
 
-    /// The time limit has passed. An attempt that has ended by itself meanwhile is not late.
+    /// Stops an attempt at its time limit, unless it has ended by itself meanwhile.
     pub(super) fn on_late(&mut self, key: AttemptKey) {
         // The limit may have been raised, or the attempt paused.
         if self.time_left(key) != Some(Duration::ZERO) {
             return self.limit_time(key);
         }
         self.on_children();
-        // The limit of an array's task is the site's, so it also holds for the processes that the task has left.
+        // An array task's limit is set by the site, so it also applies to the task's leftover processes.
         let (is_task, outcome) = (self.is_script(), self.late_outcome(key));
         let is_limited = |state| state == State::Running || is_task && state == State::Lingering;
         let Some(entry) = self.table.get_mut(key).filter(|entry| is_limited(entry.state)) else { return };
@@ -50,7 +50,7 @@ impl Starter {
         self.on_event(key, Event::Stop);
     }
 
-    /// The outcome of a late attempt, whatever its process's status is.
+    /// The outcome of an attempt that exceeded its time limit, whatever its exit status.
     pub(super) fn late_outcome(&self, key: AttemptKey) -> Outcome {
         let seconds = self.table.get(key).and_then(|entry| entry.launch.resources.time_s).unwrap_or(0);
         Outcome::NotLaunched { stage: LaunchStage::Time, errno: i32::try_from(seconds).unwrap_or(i32::MAX) }

@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::time::{Duration, Instant};
 
-/// What a timer is for.
+/// The purpose of a timer in the starter's event loop.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Timer {
     /// The grace period of a stopped attempt is over.
@@ -20,27 +20,27 @@ pub enum Timer {
     Late(AttemptKey),
     /// A process has waited in `dc_next` for too long.
     Unanswered(AttemptKey),
-    /// The binding of a running attempt is to be checked.
+    /// Check the CPU binding of a running attempt.
     Look(AttemptKey),
-    /// The libraries of a running attempt are to be checked for an MPI.
+    /// Check whether a running attempt has loaded an MPI library.
     Libraries(AttemptKey),
-    /// The processes of all running attempts are to be checked for an MPI's launcher.
+    /// Check the processes of all running attempts for an MPI launcher.
     Launchers,
-    /// The processes that an attempt left behind are to be checked.
+    /// Check an attempt's leftover processes.
     Left(AttemptKey),
-    /// The programs behind an attempt's suspended wrappers are to be checked.
+    /// Check the programs behind an attempt's suspended wrappers.
     Wrappers(AttemptKey),
-    /// Ended attempts wait to learn whether they have written files.
+    /// Check whether ended attempts have written files.
     Footprint,
     /// A deadline of a gang, given by its serial.
     Gang(u64, Deadline),
-    /// A stream whose rank has ended is closed.
+    /// Close a stream whose rank has ended.
     Drain(StreamKey),
-    /// Streams of an ended rank that are drained by threads are closed.
+    /// Close the streams of an ended rank that threads are draining.
     DrainOver(AttemptKey),
-    /// An attempt that was asked for a checkpoint is to be checked.
+    /// Check whether an attempt has written the requested checkpoint.
     Save(super::save::Asked),
-    /// The report with this number is to be saved, unless it is acknowledged.
+    /// Save the report with this number, unless it is acknowledged.
     SaveEnds(u64),
 }
 
@@ -63,7 +63,7 @@ impl Timers {
         })
     }
 
-    /// Takes out the timers of running attempts.
+    /// Removes and returns the timers of running attempts, for a pause.
     pub fn suspend(&mut self) -> Self {
         let goes_on = |timer| {
             matches!(timer, Timer::Drain(_) | Timer::DrainOver(_) | Timer::SaveEnds(_) | Timer::Footprint)
@@ -73,7 +73,7 @@ impl Timers {
         Self { heap }
     }
 
-    /// Puts suspended timers back, later by `pause`.
+    /// Restores suspended timers, delayed by `pause`.
     pub fn resume(&mut self, suspended: Self, pause: Duration) {
         suspended.heap.into_iter().for_each(|Reverse((at, timer))| self.set(at + pause, timer));
     }

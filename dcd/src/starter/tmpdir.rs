@@ -16,7 +16,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::thread::JoinHandle;
 
-/// The link in the job's directory. Its prefix has it removed with the job.
+/// The link in the job's directory. Its name prefix causes it to be removed with the job.
 const LINK: &str = ".tmp-tmpdir";
 
 /// The directories of a script's runs on this node.
@@ -36,13 +36,13 @@ fn list_in(top: &Path, node: &[u8]) -> PathBuf {
     top.join(path(&[b"@", node].concat()))
 }
 
-/// A list, and its place if its base cannot be used.
+/// A node's run list, and its fallback path for when its base directory cannot be used.
 fn with_fallback(list: &Path) -> [PathBuf; 2] {
     let base = list.ancestors().nth(2).and_then(|base| list.strip_prefix(base).ok());
     [list.to_owned(), Path::new(FALLBACK).join(base.unwrap_or(list))]
 }
 
-/// Makes a private directory; returns whether it is new. Another user's is an error.
+/// Creates a private directory; returns whether it is new. One that belongs to another user is an error.
 fn make_dir(dir: &Path) -> io::Result<bool> {
     match DirBuilder::new().mode(0o700).create(dir) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists && is_own(dir) => Ok(false),
@@ -54,7 +54,7 @@ fn is_own(dir: &Path) -> bool {
     fs::symlink_metadata(dir).is_ok_and(|it| it.is_dir() && it.uid() == nix::unistd::geteuid().as_raw())
 }
 
-/// Makes the directory of a run, unless it is there.
+/// Creates the directory of a run, unless it exists.
 fn make(list: &Path, run: &OsStr) -> io::Result<PathBuf> {
     let make_in = |list: &Path| {
         make_dir(list.parent().unwrap_or(list))?;
@@ -84,12 +84,12 @@ fn remove_tree(dir: &Path) {
     let _ = fs::remove_dir_all(dir);
 }
 
-/// The places of a list that exist, in a directory of this user.
+/// Those paths of a run list that exist, in a directory of this user.
 fn found(list: &Path) -> impl Iterator<Item = PathBuf> {
     with_fallback(list).into_iter().filter(|list| list.parent().is_some_and(is_own) && is_own(list))
 }
 
-/// Removes the runs that the job with this directory has on this node.
+/// Removes the temporary directories that the job with this directory has on this node.
 pub fn remove_all(job_dir: &Path) {
     fs::read_link(job_dir.join(LINK)).iter().for_each(|list| remove_listed(list));
 }
@@ -100,19 +100,19 @@ fn remove_listed(list: &Path) {
             remove_tree(&list.with_file_name(run.file_name()));
         }
         remove_tree(&list);
-        // It fails while other nodes have runs there.
+        // Removal fails while other nodes have runs there.
         let _ = list.parent().map(fs::remove_dir);
     }
 }
 
 impl TmpDirs {
-    /// For the starter of a script, which has this directory.
+    /// Sets up the TMPDIRs of a script whose starter has `job_dir`; `None` if the job is no script.
     pub fn new(hello: &Hello, job_dir: &Path) -> Option<Self> {
         let place = hello.place.as_ref().filter(|_| hello.host.is_script)?;
         let base = variable(&hello.env, "TMPDIR").map(path).filter(|base| base.is_absolute());
         let top = format!("dc-{}-{:.8}", place.job, hello.job.to_string());
         let list = list_in(&base.unwrap_or(FALLBACK.as_ref()).join(top), &place.host);
-        // An earlier starter may have made it.
+        // An earlier starter may have created the link.
         let _ = symlink(&list, job_dir.join(LINK));
         Some(Self { list, keeps_tmpdir: variable(&hello.env, KEEP).is_some(), removals: Vec::new() })
     }
@@ -127,7 +127,7 @@ impl TmpDirs {
         make(&self.list, run(launch).as_ref())
     }
 
-    /// Takes the directory of an attempt away at once, and removes its files beside the loop.
+    /// Moves an attempt's directory away at once, and removes its files in a background thread.
     pub fn end(&mut self, launch: &Launch) {
         self.removals.retain(|removal| !removal.is_finished());
         for listed in found(&self.list).map(|list| list.join(run(launch))) {
@@ -149,7 +149,7 @@ fn run(launch: &Launch) -> String {
     index.map_or(launch.attempt.to_string(), |index| format!("{index}.{}", launch.attempt))
 }
 
-/// Makes the directory that a step has inherited from its script; gives the variables that name it.
+/// Creates the TMPDIR that a step inherited from its script; returns the variables that name it.
 pub fn of_step(hello: &Hello) -> io::Result<Vec<(&'static str, PathBuf)>> {
     let inherited = variable(&hello.env, OWN[0]).filter(|_| !hello.host.is_script);
     let (Some(place), Some(given)) = (&hello.place, inherited) else { return Ok(Vec::new()) };

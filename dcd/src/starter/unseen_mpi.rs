@@ -1,5 +1,5 @@
-//! Notices plain ranks that load an MPI after their start: each of them is then rank 0 of 1. Only the node's first
-//! attempt is looked at, at growing intervals, so that short and many subtasks cost nothing.
+//! Warns about plain ranks that load an MPI library after their start: each of them is then rank 0 of 1. Only the
+//! node's first attempt is checked, at growing intervals, so that many short subtasks cost nothing.
 
 use super::Starter;
 use super::table::AttemptKey;

@@ -1,5 +1,5 @@
-//! A host for dc-exec: a mount namespace of its own with accounts, configuration, an installed dc-exec and a
-//! stand-in for the starter. It is invisible outside and ends with the test. Only root can make one.
+//! A test host for dc-exec: a private mount namespace with accounts, configuration, an installed dc-exec and a stand-in
+//! for the starter. The host is invisible outside and ends with the test. Only root can create one.
 
 #![allow(dead_code)] // Each test file uses some of it.
 #![allow(clippy::unwrap_used)] // A test: what cannot be unwrapped fails it.
@@ -78,7 +78,7 @@ impl Drop for Host {
     }
 }
 
-/// `None` without root, which is then reported.
+/// Creates a test host; without root, reports a skip and returns `None`.
 pub fn host() -> Option<Host> {
     if !nix::unistd::geteuid().is_root() {
         dc_kit::skip!("only root can make a host with accounts of its own and a setuid program");
@@ -118,7 +118,7 @@ fn probe(directory: &Path) -> PathBuf {
 #[derive(Debug)]
 pub struct Came {
     pub told: Told,
-    /// The process; it is not reaped when it became the starter.
+    /// The pid of dc-exec, which is not reaped if it became the starter.
     pub pid: nix::unistd::Pid,
 }
 
@@ -139,7 +139,7 @@ impl Came {
 }
 
 impl Host {
-    /// A path of the host's as this process sees it.
+    /// Translates a path inside the test host into one for this process.
     pub fn path(&self, path: &str) -> PathBuf {
         PathBuf::from(format!("/proc/{}/root{path}", self.keeper.id()))
     }
@@ -148,7 +148,7 @@ impl Host {
         self.path("/opt/node/jobs").join(request.job_text())
     }
 
-    /// The words that run something in the host.
+    /// The command prefix that runs a program inside the test host.
     pub fn inside(&self) -> Vec<String> {
         let namespace = format!("--mount=/proc/{}/ns/mnt", self.keeper.id());
         ["/usr/bin/nsenter".to_owned(), namespace, "--".into()].to_vec()
@@ -188,7 +188,7 @@ impl Host {
         self.ask_by(&as_user(user, DC), request, &[], None)
     }
 
-    /// Sends a request through these words, with variables and a pidfd.
+    /// Sends a request through the command prefix `through`, with variables and a pidfd.
     pub fn ask_by(
         &self,
         through: &[String],
@@ -214,7 +214,7 @@ impl Host {
         Came { told, pid }
     }
 
-    /// Starts a job and waits until its starter has told what it sees.
+    /// Starts a job, and waits until its stand-in starter has written its report.
     pub fn start(&self, request: &Request) -> (Came, Seen) {
         let came = self.ask(request);
         assert!(matches!(came.told, Told::Started), "{came:?}");
@@ -236,7 +236,7 @@ impl Host {
 pub struct Seen(pub Vec<String>);
 
 impl Seen {
-    /// The rest of each line that begins with `begin`.
+    /// The rest of each line that starts with `prefix`.
     pub fn all(&self, begin: &str) -> Vec<&str> {
         let lines = self.0.iter();
         lines.filter_map(|line| line.strip_prefix(begin)).map(str::trim).collect()
@@ -249,13 +249,13 @@ impl Seen {
     }
 }
 
-/// The words that become a user of no other groups.
+/// The command prefix that switches to a user without supplementary groups.
 pub fn as_user(user: u32, group: u32) -> Vec<String> {
     let words = format!("/usr/bin/setpriv --reuid {user} --regid {group} --clear-groups --");
     words.split(' ').map(str::to_owned).collect()
 }
 
-/// A start for a user; its starter ends by itself after a while.
+/// A start request for a user, whose starter ends by itself after a while.
 pub fn start(uid: u32) -> Request {
     Request { first_lease_ms: 20_000, ..request(Verb::Start, uid, 1) }
 }

@@ -1,5 +1,5 @@
-//! The ends of a transfer: a node's results as one stream of bytes, and their copies at the root. In the stream each result
-//! is a head, then its payload, so that a round holds many small results or a piece of a large one.
+//! The two ends of a transfer: a node's results as one byte stream, and their copies at the root. In the stream each
+//! result is a header followed by its payload, so that a round holds many small results or a piece of a large one.
 
 use dc_model::{Attempt, JobUuid, ResultMeta, SubtaskId};
 use dc_spool::files::Dir;
@@ -7,10 +7,11 @@ use dc_spool::result::{Dtype, Layout, Reader, Results, Writer};
 use std::error::Error;
 use std::path::Path;
 
-/// Type u8, layout u8, whether the node has the result u8, 0, values per cell u32.
+/// The header of a result in the stream: type u8, layout u8, whether the node has the result u8, 0, values per cell
+/// u32.
 const HEAD_BYTES: usize = 8;
 
-/// A result as the job's journal has it.
+/// A result as recorded in the job's journal.
 #[derive(Clone, Copy)]
 pub struct Wanted {
     pub subtask: SubtaskId,
@@ -28,10 +29,10 @@ pub fn open(directory: &Path, job: JobUuid) -> Option<Results> {
     Results::open(&Dir::open(directory).ok()?, job).ok()
 }
 
-/// A place in the stream of these results.
+/// A position in the byte stream of a list of results.
 struct Cursor<'a> {
     left: &'a [Wanted],
-    /// Bytes of the first one that have passed.
+    /// The offset within the first remaining result.
     at: u64,
 }
 
@@ -42,7 +43,8 @@ enum Piece {
 }
 
 impl Cursor<'_> {
-    /// Passes at most `most` bytes of a head or a payload. Gives their result, place and number, and whether they end it.
+    /// Advances by at most `most` bytes of a header or a payload. Returns their result, position and count, and whether
+    /// they end the result.
     fn next(&mut self, most: usize) -> (Wanted, Piece, usize, bool) {
         let one = self.left[0];
         let (piece, end) = match self.at.checked_sub(HEAD_BYTES as u64) {
@@ -59,7 +61,7 @@ impl Cursor<'_> {
     }
 }
 
-/// Reads the stream of this node. A result that cannot be read keeps its place, and the root refuses it.
+/// Reads the result stream of this node. An unreadable result keeps its place in the stream, and the root rejects it.
 pub struct Source<'a> {
     results: Option<Results>,
     cursor: Cursor<'a>,
@@ -116,7 +118,7 @@ impl<'a> Copies<'a> {
         Self { results, cursor: Cursor { left: share, at: 0 }, head: [0; HEAD_BYTES], writer: None }
     }
 
-    /// `failed` is told of each result that is left out.
+    /// Consumes the next bytes of the stream; calls `failed` for each result that is skipped.
     pub fn take(&mut self, mut bytes: &[u8], mut failed: impl FnMut(SubtaskId, &dyn Error)) {
         while !bytes.is_empty() {
             let (one, piece, len, is_last) = self.cursor.next(bytes.len());

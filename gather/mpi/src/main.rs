@@ -2,8 +2,9 @@
 //! results; one that can access the directory receives them, and compares length and checksum of each
 //! with the job's journal.
 //!
-//! usage: dcgather DIRECTORY JOB, as dcrun starts it. DIRECTORY/wanted lists what is wanted, a line each: subtask,
-//! attempt, length and checksum. Status: 0 if all results have come, 1 if not, [`UNSEEN`], [`STALLED`].
+//! usage: dcgather DIRECTORY JOB, as dcrun starts it. DIRECTORY/wanted lists the results, a line each: subtask,
+//! attempt, length and checksum. Status: 0 if all results have arrived, 1 if not, [`EXIT_NO_DIRECTORY`],
+//! [`EXIT_STALLED`].
 
 mod files;
 mod transfer;
@@ -19,9 +20,9 @@ use std::process::ExitCode;
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 
-/// No process sees the directory.
+/// Exit status when no process can access the directory.
 const UNSEEN: u8 = 3;
-/// Nothing has moved for `DC_MPI_TIMEOUT` seconds.
+/// Exit status when no data has moved for `DC_MPI_TIMEOUT` seconds.
 const STALLED: u8 = 4;
 /// The root's bid for a result that it has itself; the other processes bid their ranks, and the lowest bid wins.
 const AT_ROOT: i32 = -1;
@@ -55,8 +56,8 @@ fn main() -> ExitCode {
     }
 }
 
-/// Ends this process if it sends nothing for too long: an MPI on a network that drops its packets waits for ever.
-/// `false` ends the watch.
+/// Starts a watchdog that exits this process if it makes no progress for too long: MPI waits for ever on a network that
+/// drops its packets. Sending `false` stops the watchdog.
 fn watch() -> SyncSender<bool> {
     let timeout = std::env::var("DC_MPI_TIMEOUT").ok().and_then(|text| text.parse().ok()).unwrap_or(60);
     let (moved, signs) = sync_channel(1);
@@ -72,7 +73,7 @@ fn watch() -> SyncSender<bool> {
     moved
 }
 
-/// Gives this process's status.
+/// Runs the gather; returns this process's exit status.
 fn gather(
     world: &SimpleCommunicator,
     own: Option<Results>,
@@ -92,7 +93,7 @@ fn gather(
     let lengths: Vec<u64> = shares.iter().map(|share| share.iter().map(Wanted::stream_bytes).sum()).collect();
     let mut source = Source::new(own, &shares[me as usize]);
     if me != root {
-        // It may wait long for its turn; the root watches over the rest.
+        // A sender may wait long for its turn; from here on the root's watchdog suffices.
         let _ = moved.send(false);
         transfer::send(world, root, &lengths, |buffer| source.fill(buffer));
         return Ok(0);
@@ -132,7 +133,8 @@ fn tell_wanted(world: &SimpleCommunicator, root: i32, text: Option<String>) -> R
     Ok(all.chunks_exact(FIELDS).map(wanted).collect())
 }
 
-/// The results that each process reads, and the first that none has. With a shared directory several have the same ones.
+/// Returns the results that each process reads, and the first that none has. With a shared directory several processes
+/// have the same ones.
 fn share_out(
     world: &SimpleCommunicator,
     root: i32,

@@ -6,14 +6,15 @@ use mpi::request::scope;
 use mpi::topology::SimpleCommunicator;
 use mpi::traits::*;
 
-/// The most that a process sends in a round.
+/// Maximum bytes that a process sends in a round.
 const SLICE_BYTES: usize = 1 << 20;
-/// The most that the root receives in a round. Later processes wait for their turn, which limits the root's open files.
+/// Maximum bytes that the root receives in a round. Later processes wait for their turn, which limits the root's open
+/// files.
 const ROUND_BYTES: usize = 4 * SLICE_BYTES;
-/// The most rounds on their way at once. On a core that is shared, each window may wait for a time slice.
+/// Maximum rounds in flight. On a shared core, each window may wait for a time slice.
 const WINDOW: usize = 16;
 
-/// The bytes of each process in each round.
+/// Splits the streams into rounds, each with the byte count of every process.
 fn rounds(mut left: Vec<u64>) -> impl Iterator<Item = Vec<i32>> {
     std::iter::from_fn(move || {
         let mut room = ROUND_BYTES;
@@ -50,7 +51,7 @@ pub fn send(world: &SimpleCommunicator, root: i32, lengths: &[u64], mut fill: im
     }
 }
 
-/// Gives `take` the next bytes of each process's stream. `fill` reads those of the root's own, which do not travel.
+/// Passes the next bytes of each process's stream to `take`. `fill` reads the root's own stream, which is not sent.
 pub fn receive(
     world: &SimpleCommunicator,
     lengths: &[u64],

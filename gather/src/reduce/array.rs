@@ -1,4 +1,4 @@
-//! The array that a result is: a kernel's typed values, or numpy's file among opaque bytes.
+//! Interprets a result as an array: a kernel's typed values, or an `.npy` file stored as opaque bytes.
 
 use crate::npy::{self, NpyError};
 use crate::{Dtype, Layout, MergeError, Part};
@@ -7,14 +7,14 @@ use dc_spool::result::Reader;
 use std::fmt;
 use std::io::{self, Read};
 
-/// Type, shape and place of an array.
+/// The type, shape and data offset of an array in a result.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Array {
     pub(super) dtype: Dtype,
     pub(super) shape: Vec<u64>,
-    /// How many elements it has.
+    /// The number of elements.
     pub(super) values: u64,
-    /// Where they begin in the payload.
+    /// The offset of the elements in the payload.
     pub(super) data_at: u64,
 }
 
@@ -45,7 +45,7 @@ impl Array {
         Ok(Self { dtype: header.dtype, shape: header.shape, values, data_at: input.at })
     }
 
-    /// Checks that another part's array is like this one, which is that of `first`.
+    /// Checks that another part's array has the type and shape of this one, which belongs to `first`.
     pub(super) fn try_same(&self, first: &Part, part: &Part, other: &Self) -> Result<(), MergeError> {
         if (self.dtype, &self.shape) == (other.dtype, &other.shape) {
             return Ok(());
@@ -72,7 +72,7 @@ impl fmt::Display for Array {
     }
 }
 
-/// A result's payload from a place on, not verified.
+/// Reads a result's payload from an offset on, without verifying it.
 pub(super) struct Rest<'a> {
     pub(super) reader: &'a Reader,
     pub(super) at: u64,

@@ -8,7 +8,7 @@ use std::io::Read;
 /// Bytes read at a time: a multiple of every type's size.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// What the elements have come to so far.
+/// The running reduction of a block of elements.
 pub(super) struct Fold {
     how: Reduction,
     dtype: Dtype,
@@ -19,11 +19,11 @@ pub(super) struct Fold {
 
 enum All {
     Integers(Vec<i128>),
-    /// Each sum, and what was lost of it by rounding.
+    /// Each sum with its accumulated rounding error.
     Floats(Vec<(f64, f64)>),
 }
 
-/// Gives the values of a chunk as one of the two types that they are combined in.
+/// Decodes the values of a chunk into one of the two accumulator types.
 macro_rules! values {
     ($dtype:expr, $bytes:expr, $as:ty, $($name:ident: $of:ty),*; $each:expr) => {
         match $dtype {
@@ -34,7 +34,7 @@ macro_rules! values {
 }
 
 impl Fold {
-    /// For `count` elements of this type.
+    /// Creates accumulators for `count` elements of this type.
     pub(super) fn new(how: Reduction, dtype: Dtype, count: usize) -> Self {
         let all = match dtype.is_float() {
             true => All::Floats(vec![(0.0, 0.0); count]),
@@ -43,7 +43,7 @@ impl Fold {
         Self { how, dtype, all, chunk: vec![0; CHUNK_BYTES], is_first: true }
     }
 
-    /// Combines the elements of one more part, which `input` begins with.
+    /// Combines the elements of one more part, read from `input`.
     pub(super) fn add(&mut self, part: &Part, input: &mut impl Read) -> Result<(), MergeError> {
         let Self { how, dtype, all, chunk, is_first } = self;
         let (how, is_first) = (*how, std::mem::take(is_first));
@@ -80,7 +80,7 @@ impl Fold {
         Ok(())
     }
 
-    /// Passes on the elements, encoded as `dtype`. `begin` is the number of the first one in the array.
+    /// Passes the elements, encoded as `dtype`, to `take`. `begin` is the index of the first one in the array.
     pub(super) fn finish(
         self,
         dtype: Dtype,

@@ -30,8 +30,8 @@ pub(super) fn text(part: &Part, reader: &Reader) -> Result<Vec<u8>, MergeError> 
     Ok(payload.trim_ascii().to_vec())
 }
 
-/// The columns that a result fills, with their values: if each of its lines is `name=value`, with another name
-/// in each, these; else one, with all of its text.
+/// The columns that a result fills, with their values: one for each line if all lines are `name=value` with distinct
+/// names; otherwise one column with the whole text.
 pub(super) fn fields(text: &[u8]) -> Vec<(&[u8], &[u8])> {
     let mut names = HashSet::new();
     let lines = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii).filter(|line| !line.is_empty());
@@ -50,7 +50,7 @@ fn named(line: &[u8]) -> Option<(&[u8], &[u8])> {
     is_name.then(|| (name, value.get(1..).unwrap_or_default().trim_ascii()))
 }
 
-/// A result's cell. Text that a spreadsheet would run as a formula gets an apostrophe before it; numbers stay.
+/// Escapes a cell: text that a spreadsheet would run as a formula gets a leading apostrophe; numbers are unchanged.
 pub(super) fn inert(cell: &[u8]) -> Cow<'_, [u8]> {
     // Fortran writes exponents with a D.
     let is_number = |word: &str| word.replace(['d', 'D'], "e").parse::<f64>().is_ok();

@@ -19,18 +19,18 @@ use std::path::{Path, PathBuf};
 /// starter lives. Waits until the killed processes are gone, which may take a moment.
 ///
 /// # Errors
-/// When the processes cannot be looked for, or some are stuck in the kernel (ETIMEDOUT).
+/// When processes cannot be listed, or some are stuck in the kernel (ETIMEDOUT).
 pub fn clean_up(job: JobUuid, dir: &Path) -> io::Result<usize> {
     if life(dir)? == Life::Absent {
         return Ok(0);
     }
     let fd = open_dir(dir)?;
     let group = noted(&fd)?;
-    // Held until everything is done, so that no other starter starts meanwhile.
+    // The lock is held until cleanup is done, so that no other starter starts meanwhile.
     let Ok(_lock) = Lock::take(&fd)? else { return Ok(0) };
     let group = PathBuf::from(OsString::from_vec(group));
-    // The user may have written anything into the lock file: only a group named after the job is accepted. It
-    // was recorded when all processes were in it; without it, all processes of this host are checked.
+    // The user may have written anything into the lock file: only a cgroup named after the job is accepted. The cgroup
+    // was recorded when all processes were in it; without one, all processes of this host are checked.
     let killed = match Group::is_of(&group, job) {
         true => Group::at(group).kill()?,
         false => sweep_job_in(job, dir)?,

@@ -19,7 +19,7 @@ use thiserror::Error;
 
 const READ_BYTES: usize = 64 << 10;
 
-/// Why there is no connection.
+/// Why connecting to a starter failed.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum ConnectError {
     /// No starter lives there: it was killed, has ended, or was never started. Trying again does not help.
@@ -34,7 +34,7 @@ pub enum ConnectError {
         /// The directory, escaped.
         dir: String,
     },
-    /// Another user than the directory's owner listens there.
+    /// The socket's listener is not the directory's owner.
     #[error("user {uid} listens in {dir} and is not its owner: check the directory's owner and mode")]
     Stranger {
         /// The directory, escaped.
@@ -55,13 +55,13 @@ pub enum ConnectError {
     },
 }
 
-/// Why a connection has ended. The starter may live on: see its directory.
+/// Why a connection to a starter has ended. The starter itself may still be alive.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum Lost {
-    /// The starter has closed it, or has ended.
+    /// The starter closed the connection, or exited.
     #[error("the starter has closed the connection")]
     Ended,
-    /// The starter has closed the connection, and gives a reason.
+    /// The starter closed the connection with a reason.
     #[error("the starter refuses: {0}")]
     Refused(String),
     /// The starter sent an invalid message.
@@ -77,7 +77,7 @@ pub(super) struct Wire {
     pub(super) frames: FrameBuffer,
     waiting: Vec<u8>,
     sent: usize,
-    /// Why nothing more is read.
+    /// Why the connection has ended, if it has.
     over: Option<Lost>,
     /// A descriptor received with the messages.
     pub(super) came: Option<OwnedFd>,
@@ -125,8 +125,8 @@ impl Wire {
         socket_of(dir).map(|socket| Self::over(socket, first))
     }
 
-    /// Uses a connected socket, and sends the first message. The socket may be a blocking one: each call asks
-    /// not to block.
+    /// Wraps a connected socket, and sends the first message. The socket may be blocking: each call passes
+    /// MSG_DONTWAIT.
     pub(super) fn over(socket: OwnedFd, first: &ToStarter) -> Self {
         let mut wire = Self {
             socket,
@@ -166,7 +166,7 @@ impl Wire {
         self.waiting.len() - self.sent
     }
 
-    /// Sends what the socket takes.
+    /// Sends as much as the socket accepts.
     pub(super) fn on_writable(&mut self) {
         let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_NOSIGNAL;
         while self.sent < self.waiting.len() {
@@ -186,7 +186,7 @@ impl Wire {
         }
     }
 
-    /// Reads once what the socket has.
+    /// Performs one non-blocking read from the socket.
     pub(super) fn on_readable(&mut self) {
         let mut space = nix::cmsg_space!([RawFd; 1]);
         let mut slices = [IoSliceMut::new(&mut self.scratch)];

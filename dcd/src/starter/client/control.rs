@@ -6,8 +6,8 @@ use dc_model::wire::{FromStarter, Opening, StarterState, ToStarter};
 use std::os::fd::{BorrowedFd, OwnedFd};
 use std::path::Path;
 
-/// Which of a starter's reports the owner has handled: kept from one connection to the next, and stored by
-/// owners that store the reports themselves, for after a restart.
+/// How far the owner has handled a starter's reports. Carried from one connection to the next; owners that store the
+/// reports also store this, for use after a restart.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Told {
     /// The starter's random number. Another starter's reports are numbered from 1 again.
@@ -21,8 +21,8 @@ pub struct Told {
 pub enum Event {
     /// The starter's state: the first message of each connection.
     State(Box<StarterState>),
-    /// A report. It is returned once, even over several connections, as long as [`Told`] is kept; the starter
-    /// keeps it until [`Control::ack`].
+    /// A report. Each is returned once, even across connections, as long as the [`ReportCursor`] is kept. The starter
+    /// retains it until [`StarterControlClient::ack`].
     Report {
         seq: u64,
         /// Started, Ended, Rebound, Grouped or Notice.
@@ -30,7 +30,8 @@ pub enum Event {
     },
     /// A report that was returned before, repeated because a launch of its attempt was repeated.
     Again { seq: u64, report: FromStarter },
-    /// A message for this connection only: Ready, or WantInput, which is repeated on the next.
+    /// An unnumbered message for this connection only: `Ready`, or `WantInput`, which is repeated on the next
+    /// connection.
     Said(FromStarter),
 }
 
@@ -41,26 +42,26 @@ pub struct Control {
     told: Option<Told>,
     /// The highest report number on this connection; `None` before the state.
     seen_seq: Option<u64>,
-    /// The starter's newest version; 0 before the state.
+    /// The newest protocol version that the starter knows; 0 before the state is received.
     version: u16,
     gpus: Option<GpuGate>,
 }
 
 impl Control {
-    /// Connects to the starter of this directory. `told`: which of its reports were handled before.
+    /// Connects to the starter of this directory. `cursor` says which of its reports were handled before.
     pub fn connect(dir: &Path, told: Option<Told>) -> Result<Self, ConnectError> {
         let wire = Wire::connect(dir, &ToStarter::Open(Opening::Control))?;
         Ok(Self { wire, told, seen_seq: None, version: 0, gpus: None })
     }
 
-    /// Uses an existing connection, whose maker has checked who is at its other end.
+    /// Wraps an existing connection, whose peer the caller has verified.
     #[must_use]
     pub fn over(socket: OwnedFd, told: Option<Told>) -> Self {
         let wire = Wire::over(socket, &ToStarter::Open(Opening::Control));
         Self { wire, told, seen_seq: None, version: 0, gpus: None }
     }
 
-    /// Has the gate follow the launches and ends on this connection.
+    /// Lets a GPU access controller track the launches and ends on this connection.
     #[must_use]
     pub fn with_gate(self, gpus: Option<GpuGate>) -> Self {
         Self { gpus, ..self }
@@ -71,13 +72,13 @@ impl Control {
         self.wire.as_fd()
     }
 
-    /// Whether it is to be polled for reading.
+    /// Whether the socket should be polled for reading.
     #[must_use]
     pub fn want_read(&self) -> bool {
         self.wire.lost().is_none()
     }
 
-    /// Whether it is to be polled for writing.
+    /// Whether the socket should be polled for writing.
     #[must_use]
     pub fn want_write(&self) -> bool {
         self.wire.waiting_bytes() > 0
@@ -98,7 +99,8 @@ impl Control {
         self.wire.on_writable();
     }
 
-    /// Queues a message, and sends what the socket takes. A starter of an older release is not sent unknown messages.
+    /// Queues a message, and sends as much as the socket accepts. Messages that an older starter does not know are not
+    /// sent.
     pub fn send(&mut self, message: &ToStarter) {
         self.gpus.iter_mut().for_each(|gpus| gpus.on_order(message));
         if message.is_known_to(self.version) {
@@ -107,7 +109,7 @@ impl Control {
         self.wire.on_writable();
     }
 
-    /// Reports up to this number are stored safely: the starter may forget them.
+    /// Acknowledges that reports up to `seq` are stored safely, so that the starter may forget them.
     pub fn ack(&mut self, seq: u64) {
         self.send(&ToStarter::Ack { seq });
     }
@@ -115,7 +117,7 @@ impl Control {
     /// The next message, without reports that were handled before.
     ///
     /// # Errors
-    /// [`Lost`], once all received messages are returned: drop this connection; another one may be made.
+    /// [`StarterDisconnect`], once all received messages are returned: drop this connection; another one may be made.
     pub fn next_event(&mut self) -> Result<Option<Event>, Lost> {
         loop {
             let message = match self.wire.frames.next_frame() {
@@ -149,7 +151,7 @@ impl Control {
                         return Ok(Some(Event::Again { seq, report: *report }));
                     }
                     *seen_seq = seq;
-                    // Otherwise it was returned before, on another connection.
+                    // Older reports were already returned on another connection.
                     if seq > told.seq {
                         told.seq = seq;
                         return Ok(Some(Event::Report { seq, report: *report }));
@@ -160,14 +162,14 @@ impl Control {
         }
     }
 
-    /// Which reports were handled so far: for the next connection.
+    /// How far reports were handled, for the next connection.
     #[must_use]
     pub fn told(&self) -> Option<Told> {
         self.told
     }
 
-    /// The memory file in which ranks report their progress (`dc_spool::progress`). It comes with the state,
-    /// and gets its length when the starter knows the job.
+    /// Takes the memfd in which ranks report their progress (`dc_spool::progress`). The descriptor arrives with the
+    /// state, and the file is sized once the starter knows the job.
     pub fn take_progress(&mut self) -> Option<OwnedFd> {
         self.wire.came.take()
     }

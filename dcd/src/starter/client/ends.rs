@@ -1,5 +1,5 @@
-//! The file in which a starter saves the unacknowledged ends of scripts, so that they outlive it and a reboot.
-//! docs/node-states.md has the format.
+//! The file in which a starter saves the unacknowledged end reports of scripts, so that they survive its death and a
+//! reboot. docs/node-states.md has the format.
 
 use super::JobDir;
 use dc_model::wire::{FrameBuffer, FromStarter};
@@ -11,14 +11,15 @@ pub const NAME: &str = "ends";
 /// Enough for all reports that a starter keeps.
 const BYTES_MAX: u64 = 8 << 20;
 
-/// Replaces the file, durably.
+/// Durably replaces the file of saved end reports.
 pub fn save(dir: &Path, ends: impl Iterator<Item = FromStarter>) -> Result<(), FileError> {
     let mut bytes = Vec::new();
     ends.for_each(|end| end.encode(&mut bytes));
     Dir::open(dir)?.replace(NAME, |file| file.write_all(&bytes))
 }
 
-/// The saved ends, aged by the time since they were written. The file is the user's: anything else in it is ignored.
+/// Loads the saved end reports, aged by the time since they were written. The user owns the file, so any other content
+/// is ignored.
 #[must_use]
 pub fn load(job_dir: &JobDir) -> Vec<FromStarter> {
     let Ok(file) = job_dir.open_in_job(NAME) else { return Vec::new() };

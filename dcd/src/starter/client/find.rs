@@ -26,7 +26,7 @@ pub enum Life {
 pub struct Found {
     pub job: JobUuid,
     pub job_dir: JobDir,
-    /// Whether it has a starter.
+    /// Whether the directory has a live starter.
     pub life: Life,
 }
 
@@ -36,7 +36,7 @@ pub fn find(jobs: &Path) -> io::Result<Vec<Found>> {
     find_with(jobs, None)
 }
 
-/// Like [`find`], but uses dc-exec if dcd runs as its own user. Directories that dc-exec refuses are skipped.
+/// Like [`find_starters`], but uses dc-exec if dcd runs as its own user. Directories that dc-exec refuses are skipped.
 ///
 /// # Errors
 /// When a directory of this user cannot be checked.

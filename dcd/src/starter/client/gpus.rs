@@ -17,7 +17,7 @@ pub struct GpuGate {
     /// Whether a job without a GPU is denied all.
     hides: bool,
     held: BTreeMap<(SubtaskId, Attempt), Vec<u32>>,
-    /// What dc-exec was last asked for.
+    /// The access list last sent to dc-exec.
     asked: Vec<Access>,
 }
 

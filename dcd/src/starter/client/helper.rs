@@ -1,6 +1,6 @@
-//! A helper process for a job of another user: the starter's program, run as that user. For a job of its
-//! own user dcd does this work itself. It checks whether a starter lives, or kills what a dead one left; the exit
-//! status tells the result.
+//! The sweep helper for a job of another user: the starter's program, run as that user. It checks whether a starter is
+//! alive, or kills what a dead one left, and reports by its exit status. For a job of its own user dcd does this work
+//! itself.
 
 use super::{Life, clean_up, life};
 use dc_host::sweep::sweep_job_in;

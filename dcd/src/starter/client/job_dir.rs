@@ -21,7 +21,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Starting or checking takes some ms; killing everything of a job some seconds.
+/// Timeout for a helper process. Starting or checking takes milliseconds; killing all of a job takes seconds.
 const HELPER_MS_MAX: u16 = 30_000;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -39,7 +39,7 @@ pub struct JobDirs {
 }
 
 impl JobDirs {
-    /// `jobs` is their parent directory; `exec` is set if dc-exec is needed.
+    /// `jobs` is the parent of all job directories; `exec` is set if dc-exec is needed.
     #[must_use]
     pub fn new(jobs: &Path, exec: Option<&Privileged>) -> Self {
         Self { jobs: jobs.to_owned(), exec: exec.cloned() }
@@ -59,11 +59,11 @@ impl JobDir {
         Self { job, dir, by }
     }
 
-    /// For an existing directory: its owner is the job's user. A directory that still belongs to root is an
-    /// empty one, left by a crash before it was given to the user.
+    /// Opens an existing directory, whose owner is the job's user. A directory that still belongs to root is an empty
+    /// one, left by a crash before it was handed to the user.
     ///
     /// # Errors
-    /// When it does not exist; also ENOENT if dc-exec creates the directories and it still belongs to root.
+    /// When the directory does not exist; also ENOENT if dc-exec creates the directories and it still belongs to root.
     pub fn of(job: JobUuid, dir: PathBuf, exec: Option<&Privileged>) -> io::Result<Self> {
         let stat = std::fs::symlink_metadata(&dir)?;
         if exec.is_some() && stat.uid() == 0 {
@@ -88,7 +88,7 @@ impl JobDir {
         self.by.is_some()
     }
 
-    /// What holds another user's job to its GPUs on this host.
+    /// Creates the controller that restricts another user's job to its GPUs on this host.
     #[must_use]
     pub fn gpu_gate(&self, host: &Host) -> Option<GpuGate> {
         self.by.as_ref().and_then(|(exec, of)| GpuGate::new(exec, *of, host))
@@ -135,7 +135,7 @@ impl JobDir {
         }
     }
 
-    /// Kills what a dead starter left; with `by_force` also a living one. Returns whether one still lives.
+    /// Kills what a dead starter left; with `by_force` also a live starter. Returns the liveness afterwards.
     pub fn clean_up(&self, by_force: bool) -> io::Result<Life> {
         let Some((exec, of)) = &self.by else {
             if by_force && life(&self.dir)? == Life::Alive {
@@ -171,7 +171,8 @@ impl JobDir {
         }
     }
 
-    /// The process runs as the user, who may have stopped it. SIGKILL would also hit the job's control group.
+    /// Terminates a helper that times out: it runs as the user, who may have stopped it. SIGKILL is avoided, because it
+    /// would also hit the job's cgroup.
     fn in_time(&self, exec: &Privileged, of: Owned, starting: Starting) -> Starting {
         starting.or_ended_by(HELPER_MS_MAX, |process| {
             tracing::warn!(job = %self.job, "a helper process of user {} has timed out: terminating it", of.uid);
@@ -192,7 +193,7 @@ impl JobDir {
     /// Opens a file of the job for reading: `name` is relative to its directory; symbolic links are refused.
     ///
     /// # Errors
-    /// When it does not exist (ENOENT), or is not a regular file.
+    /// When the file does not exist (ENOENT), or is not a regular file.
     pub fn open_in_job(&self, name: &str) -> io::Result<File> {
         if let Some((exec, of)) = &self.by {
             return exec.open(*of, name).map_err(|error| match error {

@@ -16,7 +16,7 @@ use std::path::Path;
 /// More than the file ever contains.
 const BYTES_MAX: u64 = 64 << 10;
 
-/// A lock that is held.
+/// The held lock on a starter's directory.
 #[derive(Debug)]
 pub struct Lock {
     file: File,
@@ -61,7 +61,7 @@ impl Lock {
         }
     }
 
-    /// Replaces the file's content by a note for those who find the lock released.
+    /// Replaces the lock file's content with a note for whoever finds the lock released.
     pub fn note(&self, text: &[u8]) -> io::Result<()> {
         self.file.set_len(0)?;
         self.file.write_all_at(text, 0)?;

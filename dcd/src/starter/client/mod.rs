@@ -1,21 +1,19 @@
-//! dcd's side of the starters of its node. They are separate processes, which dcd starts, finds again after
-//! its own restart, and talks to. Nothing here blocks or uses threads: one event loop polls each connection
-//! for what it wants.
+//! dcd's client for the starters of its node. Starters are separate processes, which dcd starts, finds again after its
+//! own restart, and talks to. Nothing here blocks or uses threads: one event loop polls each connection.
 //!
-//! A job's directory on this node (mode 0700) is also the starter's. It contains [`SOCKET`], which accepts
-//! connections, and [`LOCK`], which the starter keeps locked as long as it lives.
+//! A job's directory on this node (mode 0700) is also the starter's. It contains [`SOCKET_FILE`], which accepts
+//! connections, and [`LOCK_FILE`], which the starter keeps locked as long as it lives.
 //!
-//! - [`start`] starts one that outlives this process; [`find`] finds existing ones; [`life`] tells whether
-//!   one is alive.
-//! - [`Control`]: commands and reports. On each connection the starter sends its state, then repeats
-//!   unacknowledged reports; those that the owner has seen already ([`Told`]) are left out.
-//! - [`OutputReader`]: output frames with their offsets; unacknowledged ones are sent again on the next
+//! - [`start`] starts a starter that outlives this process; [`find_starters`] finds existing ones; [`liveness`] checks
+//!   whether one is alive.
+//! - [`StarterControlClient`]: commands and reports. On each connection the starter sends its state, then repeats
+//!   unacknowledged reports; those that the owner has already seen ([`ReportCursor`]) are skipped.
+//! - [`StarterOutputReader`]: output frames with their offsets; unacknowledged ones are sent again on the next
 //!   connection.
 //! - [`clean_up`] kills what a dead starter may have left.
 //!
-//! Both connections are used alike: poll [`Control::as_fd`] for `want_read` and `want_write`, call
-//! `on_readable` or `on_writable`, then call `next_event` until it returns none. An error ends only that
-//! connection.
+//! Both connections are used alike: poll [`StarterControlClient::as_fd`] for `want_read` and `want_write`, call
+//! `on_readable` or `on_writable`, then call `next_event` until it returns none. An error ends only that connection.
 
 mod cleanup;
 mod connect;
@@ -48,7 +46,8 @@ pub const LOCK: &str = "starter.lock";
 pub const SWEEP_WORD: &str = "sweep";
 /// The argument that makes the starter's program serve a directory.
 pub const SERVE_WORD: &str = "serve";
-/// The argument before the time that a starter lives without a lease, in ms.
+/// The option for how long a starter lives without a lease, in ms.
 pub const FIRST_LEASE_WORD: &str = "--first-lease-ms";
-/// The argument for CPUs that are not this machine's: ranks are told them, but not bound to them.
+/// The option for CPUs that are not this machine's: they appear in the ranks' environment, but ranks are not bound to
+/// them.
 pub const RECORD_BINDINGS_WORD: &str = "--record-bindings";

@@ -12,8 +12,8 @@ const HEAD_BYTES: u64 = 5;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum OutputEvent {
-    /// The offset of the frames that follow: the first event of each connection. It is the reader's own
-    /// offset, unless the reader gave none, or that of another starter.
+    /// The offset of the following frames: the first event of each connection. Equals the reader's own offset, unless
+    /// the reader passed none, or one of another starter.
     From(OutputAt),
     Frame {
         frame: Output,
@@ -30,14 +30,14 @@ pub struct OutputReader {
 }
 
 impl OutputReader {
-    /// Connects to the starter of this directory. `have`: up to where everything was handled; `None`: the
-    /// starter sends everything that was not acknowledged.
+    /// Connects to the starter of this directory. `have` is the offset up to which output was handled; with `None` the
+    /// starter sends everything that is unacknowledged.
     pub fn connect(dir: &Path, have: Option<OutputAt>) -> Result<Self, ConnectError> {
         let wire = Wire::connect(dir, &ToStarter::Open(Opening::Output { have }))?;
         Ok(Self { wire, at: None })
     }
 
-    /// Uses an existing connection, whose maker has checked who is at its other end.
+    /// Wraps an existing connection, whose peer the caller has verified.
     #[must_use]
     pub fn over(socket: OwnedFd, have: Option<OutputAt>) -> Self {
         Self { wire: Wire::over(socket, &ToStarter::Open(Opening::Output { have })), at: None }
@@ -54,7 +54,7 @@ impl OutputReader {
         self.wire.lost().is_none()
     }
 
-    /// Whether it is to be polled for writing.
+    /// Whether the socket should be polled for writing.
     #[must_use]
     pub fn want_write(&self) -> bool {
         self.wire.waiting_bytes() > 0
@@ -69,7 +69,7 @@ impl OutputReader {
         self.wire.on_writable();
     }
 
-    /// All frames up to this offset were handled: the starter can drop them.
+    /// Acknowledges all frames up to this offset, so that the starter can drop them.
     pub fn ack(&mut self, offset: u64) {
         self.wire.send(&ToStarter::AckOutput { offset });
         self.wire.on_writable();
@@ -78,7 +78,7 @@ impl OutputReader {
     /// The next event.
     ///
     /// # Errors
-    /// [`Lost`], once all received frames are returned: drop this connection; another one may be made.
+    /// [`StarterDisconnect`], once all received frames are returned: drop this connection; another one may be made.
     pub fn next_event(&mut self) -> Result<Option<OutputEvent>, Lost> {
         let next = match self.wire.frames.next_frame() {
             Ok(Some((kind, body))) => read(&mut self.at, kind, body),

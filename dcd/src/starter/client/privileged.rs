@@ -26,7 +26,7 @@ pub enum PrivilegedError {
         stage: Stage,
         /// The system's error; 0 where dc-exec itself refuses.
         errno: i32,
-        /// Failed step and reason, for people: printable ASCII.
+        /// The failed step and the reason, as printable ASCII.
         text: String,
     },
     /// dc-exec ended without an answer.
@@ -119,7 +119,7 @@ impl Privileged {
     /// Opens a file of the job for reading, such as `result/00000001-a000001.result`.
     ///
     /// # Errors
-    /// When it does not exist, or is not a regular file of the user.
+    /// When the file does not exist, or is not a regular file of the user.
     pub fn open(&self, of: Owned, name: &str) -> Result<File, PrivilegedError> {
         let request = Request { name: name.to_owned(), ..request(Verb::Open, of) };
         self.handed(&request).map(File::from)
@@ -165,7 +165,7 @@ impl Privileged {
 
     /// Sends a request, and reaps the dc-exec process.
     fn told(&self, request: &Request, pidfd: Option<BorrowedFd<'_>>) -> Result<Told, PrivilegedError> {
-        // Its error message is also in the reply.
+        // dc-exec's stderr is discarded: its error message is also in the reply.
         let null = File::options().write(true).open("/dev/null").map_err(|error| self.io(&error))?;
         let (pid, told) = self.ask(request, null.as_fd(), pidfd)?;
         let _ = reap_blocking(pid);

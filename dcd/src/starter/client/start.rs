@@ -13,7 +13,7 @@ use std::path::Path;
 use std::time::Duration;
 use thiserror::Error;
 
-/// Bytes of its error output that are kept.
+/// How many bytes of a failed starter's error output are kept.
 const SAID_BYTES_MAX: u64 = 4096;
 
 /// Why a starter could not be started.
@@ -26,14 +26,14 @@ pub enum StartError {
         path: String,
         source: io::Error,
     },
-    /// dc-exec refused to start it.
+    /// dc-exec refused to start the starter.
     #[error(transparent)]
     Privileged(#[from] crate::starter::client::privileged::PrivilegedError),
     /// The starter exited at once.
     #[error("the starter ended at once ({how}){}", after_colon(.said))]
     Ended {
         how: String,
-        /// Its error output, escaped.
+        /// The starter's error output, escaped.
         said: String,
     },
 }
@@ -51,14 +51,14 @@ pub struct Starting {
     is_reaped: bool,
 }
 
-/// Starts a starter for a job in its directory: in a session of its own, with an empty signal mask and no
-/// ignored signals, as a child of init (or of a subreaper: if that is this process, it must reap it). It
-/// carries the job's tag. Without a lease it kills its ranks and exits after `first_lease`.
+/// Starts a starter for a job in its directory: in a new session, with an empty signal mask and no ignored signals, as
+/// a child of init (or of a subreaper: if that is this process, it must reap it). The starter carries the job's tag.
+/// Without a lease it kills its ranks and exits after `first_lease`.
 pub fn start(exe: &Path, job: JobUuid, dir: &Path, first_lease: Duration) -> Result<Starting, StartError> {
     start_with(exe, job, dir, first_lease, true)
 }
 
-/// Like [`start`]; `binds` is false if the CPUs are not this machine's: ranks are only told them.
+/// Like [`start`]; `binds` is false if the CPUs are not this machine's, and then only appear in the ranks' environment.
 pub fn start_with(
     exe: &Path,
     job: JobUuid,
@@ -88,8 +88,8 @@ impl Starting {
         Ok(Self { pid, pidfd, said: File::from(said), is_reaped: false })
     }
 
-    /// Calls `end` if the process does not end by itself within so many ms: it runs as another user, who may
-    /// stop it, and that must not block this process.
+    /// Calls `end` if the process does not exit within `within_ms`. The process runs as another user, who may stop it,
+    /// and that must not block this one.
     pub(super) fn or_ended_by(self, within_ms: u16, end: impl FnOnce(BorrowedFd<'_>)) -> Self {
         self.pidfd.wait_end(within_ms);
         if let Some(process) = self.pidfd.name().filter(|_| !self.pidfd.has_ended()) {
@@ -98,7 +98,7 @@ impl Starting {
         self
     }
 
-    /// Waits for its end, and translates its exit status.
+    /// Waits for the process to exit, and translates its exit status.
     pub(super) fn wait_for<T>(mut self, meaning: impl Fn(u8) -> Option<T>) -> Result<T, StartError> {
         loop {
             let end = match reap(Whose::Pid(self.pid)) {
@@ -119,7 +119,7 @@ impl Starting {
         }
     }
 
-    /// Readable when [`Starting::try_finish`] has an answer.
+    /// A descriptor that is readable when [`PendingStarter::try_finish`] has a result.
     #[must_use]
     pub fn as_fd(&self) -> BorrowedFd<'_> {
         self.pidfd.as_fd()

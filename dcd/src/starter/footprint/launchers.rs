@@ -1,5 +1,5 @@
-//! Notices an MPI job that no file of the kernel has shown, such as an mpirun behind make or Python. The processes of
-//! all attempts are listed at growing intervals, so that short subtasks cost nothing.
+//! Detects an MPI job that inspection of the kernel's files missed, such as an mpirun behind make or Python. The
+//! processes of all attempts are listed at growing intervals, so that short subtasks cost nothing.
 
 use crate::starter::stop_plan::is_mpi_launcher;
 use crate::starter::table::Table;
@@ -37,7 +37,7 @@ impl LauncherWatch {
         }
     }
 
-    /// Gives the attempts that run a launcher their footprint, and sets the next timer while others run.
+    /// Sets the footprint of attempts that run an MPI launcher, and schedules the next search while others run.
     pub(in crate::starter) fn search(&mut self, table: &mut Table, timers: &mut Timers, now: Instant) {
         let cpu_before = cpu_time();
         let mut youngest: Option<Duration> = None;

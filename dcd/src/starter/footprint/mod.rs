@@ -20,17 +20,17 @@ use std::time::{Duration, Instant};
 
 /// Interval at which killed processes are checked, until all are reaped.
 const PERIOD: Duration = Duration::from_millis(2);
-/// How long the answer may take: a process or a file system may hang.
+/// Timeout for deciding whether files were written: a process or a file system may hang.
 const PATIENCE: Duration = Duration::from_secs(8);
 const BLOCK_BYTES: u64 = 512;
 
-/// The attempts that have run since this node last had none.
+/// Tracks the writes of all attempts since this node was last idle.
 #[derive(Debug)]
 pub struct WriteWatch {
     bytes_before: u64,
     search: FileSearch,
     has_failure: bool,
-    /// The attempts whose reports wait for the answer, and until when.
+    /// The attempts whose reports wait for the search.
     waiting: Vec<AttemptKey>,
     deadline: Option<Instant>,
     is_searching: bool,
@@ -47,7 +47,7 @@ impl Starter {
         self.hello.as_ref().is_some_and(|hello| hello.options.protects_files)
     }
 
-    /// An attempt's streams are open, and its process is about to be made.
+    /// Starts watching an attempt's writes, after its streams are opened and before its process is created.
     pub(super) fn watch_writes(&mut self, key: AttemptKey) {
         let (true, Some(job), Some(entry)) = (self.protects_files(), &self.job, self.table.get(key)) else {
             return;
@@ -70,7 +70,8 @@ impl Starter {
         }
     }
 
-    /// Gives an ended attempt its footprint. Returns whether its report has to wait: it is looked up again then.
+    /// Determines an ended attempt's footprint. Returns whether its report must wait for a search, after which this is
+    /// called again.
     pub(super) fn awaits_footprint(&mut self, key: AttemptKey) -> bool {
         let (Some(entry), Some(job)) = (self.table.get(key), &self.job) else { return false };
         let (Some(report), Some(watch), None) = (entry.report, &mut self.writes, entry.footprint) else {
@@ -98,7 +99,7 @@ impl Starter {
         false
     }
 
-    /// Begins the search when all processes are reaped: only then are their writes counted.
+    /// Starts the search once all processes are reaped: only then are their writes counted.
     pub(super) fn on_look_for_footprint(&mut self, now: Instant) {
         let is_all_reaped = self.gang.is_none() && self.orphans.is_empty();
         let Some(watch) = &mut self.writes else { return };
@@ -118,7 +119,8 @@ impl Starter {
         self.timers.set(if watch.is_searching { deadline } else { now + PERIOD }, Timer::Footprint);
     }
 
-    /// The search with this deadline has ended. It may be that of an earlier attempt, which has not waited for it.
+    /// Handles the end of the search with this deadline. It may be that of an earlier attempt, which did not wait for
+    /// it.
     pub(super) fn on_searched(&mut self, deadline: Instant, is_found: bool) {
         if self.writes.as_ref().is_some_and(|watch| watch.deadline == Some(deadline)) {
             self.on_footprint(if is_found { FileFootprint::MayHaveWritten } else { FileFootprint::NoFiles });

@@ -8,20 +8,20 @@ const IN_MEMORY: [&str; 2] = ["tmpfs", "ramfs"];
 /// File systems that do not write through Linux's page cache, or not always.
 const OWN_CACHE: [&str; 11] =
     ["gpfs", "beegfs", "wekafs", "panfs", "pvfs2", "dvs", "zfs", "9p", "virtiofs", "fuse", "fuseblk"];
-/// The system's own places, in which jobs keep no results.
+/// System directories, in which jobs keep no results.
 const OF_SYSTEM: [&str; 6] = ["/proc", "/sys", "/dev", "/run", "/var/lib/lxcfs", "/var/lib/kubelet"];
 const SHARED_MEMORY: &str = "/dev/shm";
 
 #[derive(PartialEq, Eq, Default, Debug)]
 pub struct UncountedMounts {
-    /// Small enough to be searched.
+    /// Mount points of in-memory file systems, which are small enough to be searched.
     pub in_memory: Vec<PathBuf>,
-    /// Whether there are others, which are not.
+    /// Whether there are other uncounted file systems, which are too large to search.
     pub has_others: bool,
 }
 
 impl UncountedMounts {
-    /// From the content of /proc/self/mounts.
+    /// Parses the content of /proc/self/mounts.
     #[must_use]
     pub fn parse(table: &[u8]) -> Self {
         let mut mounts = Self::default();
@@ -44,7 +44,7 @@ impl UncountedMounts {
     }
 }
 
-/// The table has a backslash and three octal digits for white space and for a backslash.
+/// Decodes the octal escapes that the mount table uses for white space and backslashes.
 fn unescaped(field: &[u8]) -> PathBuf {
     let mut pieces = field.split(|byte| *byte == b'\\');
     let mut path = pieces.next().unwrap_or_default().to_vec();

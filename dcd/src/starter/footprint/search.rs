@@ -14,10 +14,10 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// With more entries the search gives up: the other ranks wait for its answer.
+/// The search aborts after this many entries, because the other ranks wait for its result.
 const ENTRIES_MAX: usize = 20_000;
 const NAMED_MAX: usize = 64;
-/// The beginnings of the names of shared memory and session files: of dc, the MPIs, their transports, and OpenMP.
+/// Name prefixes of shared memory and session files: of dc, MPI libraries, their transports, and OpenMP.
 const NO_RESULTS: [&str; 15] = [
     "dc-mpi-",
     "dc-claims",
@@ -58,14 +58,14 @@ pub struct FileSearch {
     named: Vec<PathBuf>,
     /// The files of the ranks' standard output and error.
     streams: HashSet<FileId>,
-    /// The directories of these files, and when each was changed by their creation.
+    /// The directories of the stream files, each with its change time after their creation.
     stream_directories: HashMap<FileId, FileTime>,
-    /// The stream files that ranks write themselves, with their first length.
+    /// The stream files that ranks write directly, with their initial length.
     direct_streams: Vec<(PathBuf, u64)>,
 }
 
 impl FileSearch {
-    /// `directory`: that of the ranks, unless it is the starter's.
+    /// Starts recording at the current time. `directory` is the ranks' working directory, if it is not the starter's.
     #[must_use]
     pub fn from_now(directory: Option<&CStr>, spool: &Path) -> Self {
         // Files get their times from the coarse clock.
@@ -81,7 +81,8 @@ impl FileSearch {
         }
     }
 
-    /// Has the paths in an argument searched too: the whole of it, or its words, as in `--log=PATH` or a command line.
+    /// Adds the paths in an argument to the search: the whole argument and its words, as in `--log=PATH` or a command
+    /// line.
     pub fn add_argument(&mut self, argument: &[u8]) {
         let words = argument.split(|byte| b" \t\n=,:;<>'\"".contains(byte)).chain([argument]);
         for word in words.filter(|word| word.contains(&b'/') && *word != b"/") {
@@ -92,7 +93,7 @@ impl FileSearch {
         }
     }
 
-    /// The file of a stream has just been opened.
+    /// Excludes a stream's file, which has just been opened, from the search.
     pub fn exempt_stream(&mut self, path: PathBuf, is_direct: bool) {
         let Some(file) = fs::metadata(&path).ok().filter(Metadata::is_file) else { return };
         if !self.streams.insert(id(&file)) {
@@ -133,7 +134,7 @@ impl FileSearch {
             || mounts.in_memory.iter().any(|place| walk.finds(place, true))
     }
 
-    /// The least that Linux has counted for the streams: their new pages.
+    /// A lower bound of the bytes that Linux has counted for the streams: their new pages.
     fn stream_bytes(&self, mounts: &UncountedMounts) -> u64 {
         let page = sysconf(SysconfVar::PAGE_SIZE).ok().flatten().map_or(1, |bytes| bytes as u64);
         let in_memory: Vec<_> =
@@ -183,8 +184,8 @@ struct TreeWalk<'a> {
 }
 
 impl TreeWalk<'_> {
-    /// Whether something in a tree has changed, or that cannot be told. `is_public`: all users' programs make and
-    /// remove files there, so that only this user's files count.
+    /// Whether something in a tree has changed, or may have. `is_public` marks a tree where all users create and remove
+    /// files, so that only this user's files count.
     fn finds(&mut self, root: &Path, is_public: bool) -> bool {
         let Ok((meta, root)) = fs::canonicalize(root).and_then(|root| Ok((fs::metadata(&root)?, root)))
         else {
@@ -221,7 +222,7 @@ impl TreeWalk<'_> {
         false
     }
 
-    /// The same for a path that may not exist, or no longer.
+    /// Whether a path has changed; if it does not exist, whether its parent has.
     fn finds_at(&mut self, path: &Path) -> bool {
         match path.exists() {
             true => self.finds(path, false),

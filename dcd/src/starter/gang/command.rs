@@ -1,5 +1,5 @@
-//! The launcher's command line and environment: one launcher process for all ranks on this host, with its own
-//! binding and its ways to other hosts switched off.
+//! The MPI launcher's command line and environment: one launcher process for all ranks on this host, with its own CPU
+//! binding and remote launching turned off.
 
 use crate::starter::shim::protocol::OF_PRTE;
 use dc_model::{JobUuid, MpiFamily};
@@ -13,9 +13,10 @@ use std::path::{Path, PathBuf};
 /// Shared memory of Open MPI 4 for all ranks (8 MiB), and for each (4 MiB at most), with some reserve.
 const SHARED_BYTES: u64 = 12 << 20;
 const SHARED_A_RANK_BYTES: u64 = 5 << 20;
-/// Inherited from Slurm. By the first Intel MPI guesses the ranks' nodes, by the second it looks for srun.
+/// Variables inherited from Slurm that mislead Intel MPI: it guesses the ranks' nodes from the first, and looks for
+/// srun because of the second.
 const MISLEADING: [&CStr; 2] = [c"SLURM_TASKS_PER_NODE", c"I_MPI_PMI_LIBRARY"];
-/// Intel MPI and MVAPICH bind ranks in the library.
+/// Settings that stop Intel MPI and MVAPICH from binding ranks in the library.
 pub const NO_OWN_BINDING: [(&str, &str); 2] = [("I_MPI_PIN", "0"), ("MV2_ENABLE_AFFINITY", "0")];
 
 /// The argv of the launcher `path`, from argv\[0\] on; the program to start comes last. `programs`: the number of
@@ -48,7 +49,7 @@ pub fn arguments(
             }
         }
         MpiFamily::Mpich => {
-            // It starts the proxy that is beside argv[0], or else one of PATH, which may be another release's.
+            // Hydra starts the proxy next to argv[0], or else one from PATH, which may be of another release.
             add(&["", "-n", &count, "-bind-to", "none", "-launcher", "fork"]);
             add(&["-rmk", "user", "-hosts", "localhost"]);
             words[0] = path.to_vec();
@@ -56,7 +57,7 @@ pub fn arguments(
         MpiFamily::Pmi | MpiFamily::Pmix => {}
     }
     words.extend(shim.iter().map(|word| word.to_vec()));
-    // To the launcher the ranks of each program are a program of their own, by which MPI_APPNUM is right.
+    // Each program's ranks are a separate application to the launcher, so that MPI_APPNUM is right.
     for count in counts {
         words.extend([":", "-n", &count].map(|word| word.as_bytes().to_vec()));
         words.extend(shim.iter().map(|word| word.to_vec()));
@@ -64,7 +65,7 @@ pub fn arguments(
     words.into_iter().map(CString::new).collect()
 }
 
-/// The launcher's own variables, in place of the job's of the same names.
+/// The launcher's own variables, which override the job's.
 pub fn variables(family: MpiFamily, directory: Option<&Path>, has: impl Fn(&str) -> bool) -> Vec<String> {
     let mut variables = Vec::new();
     match family {
@@ -108,9 +109,9 @@ pub fn without_misleading(variables: &[CString]) -> Vec<CString> {
     without(variables, &MISLEADING.map(CString::from))
 }
 
-/// A private directory for the temporary files of an MPI: removed with the gang, however it ends. It is named
-/// after the job, so that a later starter of the job removes what a killed one has left. It is in shared
-/// memory, or in the directory for temporary files if there is too little of that.
+/// Creates a private directory for MPI's temporary files, which is removed with the gang. It is named after the job, so
+/// that a later starter removes what a killed one has left. It is in /dev/shm, or in the temporary directory if that
+/// has too little space.
 pub fn private_directory(job: JobUuid, node: u32, ranks: usize) -> io::Result<PathBuf> {
     let shared = Path::new("/dev/shm");
     let free_bytes = statvfs(shared).map_or(0, |space| space.blocks_available() * space.fragment_size());

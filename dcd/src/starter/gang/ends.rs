@@ -1,4 +1,4 @@
-//! How the ranks that the starter launches itself end: by MPI_Abort, without MPI_Init or MPI_Finalize, or after it.
+//! Handles the exit of natively launched MPI ranks: by MPI_Abort, without MPI_Init or MPI_Finalize, or normally.
 
 use super::pmi::Phase;
 use super::{Deadline, Starter};
@@ -19,15 +19,15 @@ const ABORTS_WAIT: Duration = Duration::from_millis(150);
 pub const STEP_FAILS: &str = "a task has ended inside MPI: the step is killed";
 
 impl Starter {
-    /// A rank has called MPI_Abort, and waits to be ended. It may only have noticed that another rank failed:
-    /// that failure must be reported first.
+    /// Schedules the kill of a rank that called MPI_Abort. The delay lets another rank's failure, which may be the
+    /// cause, be reported first.
     pub(super) fn on_abort(&mut self) {
         if let Some(gang) = &self.gang {
             self.timers.set(Instant::now() + ABORTS_WAIT, Timer::Gang(gang.serial, Deadline::Aborted));
         }
     }
 
-    /// Ends the ranks that are in MPI after another has exited without it: they would wait for it for ever.
+    /// Kills the ranks that called MPI_Init after another exited without it: they would wait for that rank for ever.
     pub(super) fn end_stranded(&mut self) {
         let Some(gang) = &mut self.gang else { return };
         let Some(native) = gang.native.as_mut().filter(|it| gang.succeeded > 0 || it.hint.is_step()) else {
@@ -54,7 +54,7 @@ impl Starter {
         }
     }
 
-    /// Whether a running rank can finish without the others: it has left MPI_Finalize, or a rank beside it has, and has
+    /// Whether a running rank can finish without the others: it has left MPI_Finalize, or a local rank has done so and
     /// ended.
     pub(in crate::starter) fn is_past_finalize(&mut self, key: AttemptKey) -> bool {
         let seat =
@@ -123,7 +123,8 @@ impl Starter {
                 self.control.notice(format!("rank {} has ended without MPI_Finalize", entry.launch.rank));
                 Outcome::Exited(1)
             }
-            // MPICH reports no abort of a single rank. Without a child the status is not a shell's word for a signal.
+            // MPICH reports no abort of a single rank. If the process had no child, its status cannot be a shell's
+            // code for a signal.
             None => match (outcome, entry.process) {
                 (Outcome::Exited(status), Some(process))
                     if outcome.signal().is_some() && has_had_no_child(process.pid) =>
@@ -136,7 +137,7 @@ impl Starter {
     }
 }
 
-/// Whether a process that is not reaped has waited for no child: their page faults are counted for it.
+/// Whether an unreaped process never waited for a child, judging by its count of children's page faults.
 fn has_had_no_child(pid: Pid) -> bool {
     const CHILDREN_FAULTS: usize = 8;
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();

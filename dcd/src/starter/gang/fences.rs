@@ -1,5 +1,5 @@
-//! This node's parts of the exchanges between a gang's nodes. Any message of an exchange may be lost, so a part is
-//! repeated until it is answered, and kept for nodes that have missed the answer.
+//! This node's contributions to the fences (exchanges) between a gang's nodes. Any message may be lost, so a
+//! contribution is resent until it is answered, and kept for nodes that missed the answer.
 
 use super::{Deadline, Starter};
 use crate::starter::timers::Timer;
@@ -8,7 +8,7 @@ use dc_model::wire::{Fence, FenceId, FromStarter};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// Time without an answer after which a part is repeated. It doubles up to the second value.
+/// Time without an answer after which a contribution is resent. Doubles up to the second value.
 const REPEAT: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(8)];
 
 #[derive(Debug)]
@@ -21,11 +21,13 @@ struct Pending {
     wait: Duration,
 }
 
-/// The parts by group. They outlive the ranks, which may end while those of another node wait in the last barrier.
+/// This node's fence contributions, by group. They outlive the ranks, which may end while those of another node wait in
+/// the last barrier.
 #[derive(Default, Debug)]
 pub struct Parts {
     pending: BTreeMap<u64, Pending>,
-    /// One for each group is enough: an answer shows that all nodes have passed the exchange before it.
+    /// The last answered contribution of each group. One is enough: an answer shows that all nodes have passed the
+    /// fence before it.
     answered: BTreeMap<u64, Fence>,
 }
 
@@ -47,7 +49,8 @@ impl Parts {
         pending.into_iter().chain(self.answered.get(&id.group)).find(|part| part.id == id)
     }
 
-    /// At the begin of an exchange and at each deadline: the part, if it is to be sent, and the time to the next.
+    /// Called at the start of a fence and at each deadline. Returns the contribution, if it must be sent, and the time
+    /// to the next deadline.
     fn on_deadline(&mut self, id: FenceId) -> Option<(Option<Fence>, Duration)> {
         let pending = self.pending(id)?;
         let wait = pending.wait;
@@ -56,7 +59,8 @@ impl Parts {
         Some((is_silent.then(|| pending.part.clone()), wait))
     }
 
-    /// Returns the whole answer with its last piece. After a gap the pieces are dropped until they begin again.
+    /// Adds a piece, and returns the whole answer after the last one. After a gap, pieces are dropped until they
+    /// restart from the beginning.
     fn on_piece(&mut self, piece: Fence) -> Option<Fence> {
         let pending = self.pending(piece.id)?;
         if piece.before == 0 {

@@ -9,12 +9,12 @@ const HOST_ONLY: [&str; 6] = ["docker", "virbr", "podman", "cni-podman", "lxcbr"
 #[derive(PartialEq, Eq, Debug)]
 pub struct Interfaces {
     pub host_only: Vec<String>,
-    /// The fastest of the others.
+    /// The fastest interface that is not host-only.
     pub best: String,
 }
 
 impl Interfaces {
-    /// `None` if the host has no such bridge, or nothing else.
+    /// Inspects this host's interfaces; `None` if it has no host-only bridge, or no other interface.
     #[must_use]
     pub fn find() -> Option<Self> {
         let is_usable = |it: &InterfaceAddress| {

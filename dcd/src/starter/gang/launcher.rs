@@ -1,5 +1,5 @@
-//! The process that a gang needs beside its ranks: its MPI's own launcher, or the PMIx server. Its output does not
-//! count for a rank's state, and everything it has to do has a deadline.
+//! The extra process that a gang needs: its MPI's own launcher, or the PMIx server. The output of that process does not
+//! affect a rank's state, and each of its steps has a deadline.
 
 use super::{Deadline, Stage, Starter, command, no_launcher, own_program, refused};
 use crate::starter::ROLE_WORD;
@@ -54,7 +54,7 @@ impl Starter {
         self.spawn_launcher(&program, &argv, &env, said.as_fd(), None)
     }
 
-    /// Starts the launcher or the PMIx server, unbound, with `env` in place of the job's variables of the same names.
+    /// Starts the launcher or the PMIx server, unbound; `env` overrides the job's variables.
     pub(super) fn spawn_launcher(
         &mut self,
         program: &CStr,

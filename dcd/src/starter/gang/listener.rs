@@ -1,5 +1,5 @@
-//! Where shims connect: a socket without a file, for this user alone, protected by a token that only the
-//! launcher's processes know.
+//! The socket to which shims connect: abstract, for this user alone, and protected by a token that only the launcher's
+//! processes know.
 
 use crate::starter::shim::protocol::{FromShim, TOKEN_BYTES, WORD_BYTES_MAX};
 use nix::errno::Errno;
@@ -17,7 +17,7 @@ const EVENTS_MAX: usize = 64;
 const LISTENER: u64 = u64::MAX;
 const CHATTER: u64 = u64::MAX - 1;
 const SERVER: u64 = u64::MAX - 2;
-/// The epoll token of a rank's socket is this, its world in the upper half, and its seat.
+/// Base of the epoll token of a rank's socket; the world is added in the upper half, and the slot in the lower.
 const RANK: u64 = 1 << 62;
 
 #[derive(Debug)]
@@ -61,7 +61,7 @@ impl Listener {
         Ok(Self { epoll, listener: Some(listener), connections: Vec::new(), token: *token, name })
     }
 
-    /// Without a listening socket, for ranks that dc launches itself.
+    /// Creates a listener without a listening socket, for ranks that dc launches itself.
     pub fn of_ranks() -> nix::Result<Self> {
         let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
         Ok(Self {
@@ -93,18 +93,18 @@ impl Listener {
         self.epoll.add(pipe, EpollEvent::new(EpollFlags::EPOLLIN, CHATTER))
     }
 
-    /// The launcher's output has ended.
+    /// Stops watching the launcher's output, which has ended.
     pub fn remove_chatter(&self, pipe: &OwnedFd) {
         let _ = self.epoll.delete(pipe);
     }
 
-    /// Readable when [`Listener::take`] has something.
+    /// An epoll descriptor that is readable when [`GangListener::take_events`] has something.
     #[must_use]
     pub fn epoll(&self) -> &Epoll {
         &self.epoll
     }
 
-    /// What is ready; of each connection the next message.
+    /// Returns the pending events, with at most one message per connection.
     pub fn take(&mut self) -> Vec<Incoming> {
         let mut events = [EpollEvent::empty(); EVENTS_MAX];
         let ready = self.epoll.wait(&mut events, EpollTimeout::ZERO).unwrap_or(0);

@@ -1,6 +1,7 @@
 //! A gang: the ranks of an MPI job on this node, from the choice of their checkpoints to their common end. The starter
-//! launches them itself (`native`, with `pmi` and `pmix`), or their MPI's launcher does (`launcher`, `shims`).
-//! Names and spawns of the first kind go through `requests` to `services`; `spawned` has the new processes.
+//! launches them itself (`native`, with `pmi` and `pmix`), or their MPI's launcher does (`launcher`, `shims`). For
+//! natively launched ranks, name and spawn requests go through `requests` to `services`; `spawned` manages the new
+//! processes.
 
 mod command;
 mod ends;
@@ -45,10 +46,10 @@ use std::time::{Duration, Instant, SystemTime};
 
 /// How long the launcher may take to exit after its ranks.
 const LINGER: Duration = Duration::from_secs(5);
-/// The open files for spawned processes, counted in ranks.
+/// Extra descriptors reserved for spawned processes, counted in ranks.
 const SPAWNED_ROOM: usize = 1024;
 
-/// What a gang's timer is for.
+/// The purpose of a gang's timer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Deadline {
     Assembled,
@@ -62,13 +63,13 @@ pub enum Deadline {
     LastBarrier,
     /// Delay before a rank that called MPI_Abort is ended, so that the failure behind it is reported first.
     Aborted,
-    /// The spawn of this number looks for free cores again.
+    /// The spawn request with this number retries finding free cores.
     Spawn(u32),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Stage {
-    /// Its set of checkpoints is being picked.
+    /// The gang's checkpoint set is being picked.
     Picking,
     Assembling,
     /// The kernels were started.
@@ -83,17 +84,17 @@ struct Seat {
     keys: Vec<AttemptKey>,
     shim: Option<usize>,
     streams: [Option<StreamKey>; 2],
-    /// The file that lists its subtasks, kept open while it runs.
+    /// The file that lists the rank's subtasks, kept open while it runs.
     list: Option<OwnedFd>,
     /// The rank's standard output and error, while it may get spawned processes.
     output: Option<[OwnedFd; 2]>,
-    /// Its outcome, if it is killed for a spawn's failure.
+    /// The rank's outcome, if it is killed because a spawn failed.
     verdict: Option<Outcome>,
-    /// Its kernel has ended, or will never start.
+    /// The rank's kernel has ended, or will never start.
     is_over: bool,
 }
 
-/// A gang that is not over.
+/// The live gang on this node.
 #[derive(Debug)]
 pub struct Gang {
     what: wire::Gang,
@@ -118,7 +119,7 @@ pub struct Gang {
 }
 
 impl Gang {
-    /// Readable when there are messages.
+    /// An epoll descriptor that is readable when the gang has messages.
     #[must_use]
     pub fn listener(&self) -> &nix::sys::epoll::Epoll {
         self.listener.epoll()
@@ -129,14 +130,14 @@ impl Gang {
         self.launcher
     }
 
-    /// Whether its ranks may be Open MPI's, which rely on mpirun's terminals to write line by line. MPICH turns
-    /// buffering off by itself.
+    /// Whether the ranks may be Open MPI's, which rely on mpirun's terminals for line buffering. MPICH turns buffering
+    /// off by itself.
     #[must_use]
     pub fn wants_terminals(&self) -> bool {
         matches!(self.what.family, MpiFamily::Pmix | MpiFamily::OpenMpi)
     }
 
-    /// The launcher is killed and reaped: its pid may be reused.
+    /// Forgets the launcher after it was killed and reaped: its pid may be reused.
     pub fn on_all_killed(&mut self) {
         self.launcher = None;
     }
@@ -236,7 +237,7 @@ impl Starter {
         self.sharing_rank(key).is_some()
     }
 
-    /// The attempts of the gang's rank that has this one; the first owns the process.
+    /// All attempts that share a gang rank with this one; the first owns the process.
     pub(super) fn sharing_rank(&self, key: AttemptKey) -> Option<&[AttemptKey]> {
         self.gang
             .iter()
@@ -245,7 +246,7 @@ impl Starter {
             .find(|keys| keys.contains(&key))
     }
 
-    /// The set of checkpoints is chosen: starts the launcher, or the ranks.
+    /// Starts the launcher or the ranks, once the checkpoint set is chosen.
     pub(super) fn on_set_picked(&mut self, origins: Vec<(AttemptKey, Origin)>) {
         if !self.gang.as_ref().is_some_and(|gang| gang.stage == Stage::Picking) {
             return;
@@ -347,7 +348,7 @@ impl Starter {
                 });
             }
         }
-        // A stop came before the process existed: it is signalled at this point.
+        // A stop that arrived before the process existed is delivered here.
         match state {
             State::Stopping => self.signal(*lead),
             State::Killing => self.kill_group(*lead),
@@ -355,7 +356,7 @@ impl Starter {
         }
     }
 
-    /// A rank of a gang has ended, and with it all of its subtasks.
+    /// Ends all subtasks of a gang rank whose process has exited.
     pub(super) fn on_gang_rank_exited(&mut self, lead: AttemptKey, report: Report) {
         let Some(gang) = &mut self.gang else { return };
         let Some(seat) = gang.seats.iter_mut().find(|seat| seat.keys.first() == Some(&lead)) else { return };
@@ -373,7 +374,7 @@ impl Starter {
         }
     }
 
-    /// The last process of a stopped rank has ended. Until now it has needed its shim, PMI and shared memory.
+    /// Handles the end of a stopped rank's last process. Until then the rank needed its shim, PMI and shared memory.
     pub(super) fn on_gang_rank_left(&mut self, lead: AttemptKey, report: Report) {
         let mut seats = self.gang.iter().flat_map(|gang| &gang.seats);
         if let Some(seat) = seats.position(|seat| !seat.is_over && seat.keys.first() == Some(&lead)) {
@@ -412,7 +413,7 @@ impl Starter {
         self.kill_launcher();
     }
 
-    /// A stop of one rank, before the gang runs, ends the whole gang.
+    /// Ends the whole gang if one rank is stopped before the gang runs.
     pub(super) fn on_gang_stopped(&mut self, key: AttemptKey, signal: u8) {
         let Some(gang) = &self.gang else { return };
         if matches!(gang.stage, Stage::Picking | Stage::Assembling) && self.is_of_gang(key) {
@@ -503,7 +504,7 @@ fn program(list: &[wire::Launch]) -> u32 {
     list.first().map_or(0, |launch| args::program(launch.args.iter().map(Vec::as_slice)).0)
 }
 
-/// A file in memory with this content.
+/// Creates a memfd with this content.
 fn memory_file(content: &[u8]) -> nix::Result<OwnedFd> {
     let file = memfd_create(c"dc-rank", MFdFlags::MFD_CLOEXEC)?;
     let mut rest = content;

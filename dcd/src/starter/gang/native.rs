@@ -27,7 +27,8 @@ use std::time::{Duration, Instant};
 
 /// How long ranks wait for others in MPI_Finalize over several nodes, before they continue alone.
 const LAST_BARRIER: Duration = Duration::from_millis(250);
-/// All ranks wait for the slowest checkpoint, and write to the disks at the same time.
+/// The default checkpoint budget for MPI jobs: all ranks wait for the slowest checkpoint, and write to the disks at the
+/// same time.
 const CHECKPOINT_BUDGET: (&str, &str) = ("DC_CHECKPOINT_PERCENT", "1");
 const LIBFABRIC_INTERFACE: [&str; 2] = ["FI_TCP_IFACE", "FI_SOCKETS_IFACE"];
 const ORTED_DIRECTORIES: [&str; 2] = ["OMPI_MCA_orte_tmpdir_base", "OMPI_MCA_btl_vader_backing_directory"];
@@ -39,7 +40,7 @@ pub struct World {
     pub server: Server,
     /// The node of each rank.
     pub nodes: Vec<u32>,
-    /// By seat, as are the next two.
+    /// Indexed by slot, like the next two fields.
     sockets: Vec<Option<OwnedFd>>,
     pub pmix_variables: Vec<Vec<Vec<u8>>>,
     pub unlaunched: Vec<(Program, Place)>,
@@ -71,7 +72,7 @@ pub enum Waiter {
 
 #[derive(Debug)]
 pub struct Native {
-    /// No other gang has this name.
+    /// A name that no other gang has.
     pub(super) name: String,
     pub(super) attempt: Attempt,
     /// This node's index in the gang, and the number of nodes.
@@ -80,16 +81,16 @@ pub struct Native {
     /// `MPI_UNIVERSE_SIZE`: the job's cores.
     pub(super) universe: u32,
     pub(super) hint: NodeMpi,
-    /// Set if the ranks must be kept from some interfaces of this host.
+    /// Set if the ranks must avoid some network interfaces of this host.
     pub(super) interfaces: Option<Interfaces>,
     pub(super) worlds: BTreeMap<u32, World>,
     /// The spawned processes on this node, until they are reaped.
     pub(super) spawned: Vec<Spawned>,
     pub(super) requests: Requests,
     pub(super) pmix: Option<Pmix>,
-    /// By the group of the exchange.
+    /// The receivers of pending exchanges, by group.
     pub(super) waiters: BTreeMap<u64, Waiter>,
-    /// The seats of ranks that were killed after MPI_Abort, or because they were stranded.
+    /// The slots of ranks that were killed after MPI_Abort, or because they were stranded.
     pub(super) aborts_ended: BTreeSet<usize>,
     /// Why there is no PMIx server, until that is reported.
     pub(super) pmix_error: Option<String>,
@@ -175,7 +176,7 @@ impl Native {
             format!("MPI_LOCALNRANKS={here}"),
         ]);
         if self.hint.is_step() {
-            // A step's task may call an mpirun, which would take itself for a rank.
+            // A step's task may call an mpirun, which would mistake itself for a rank.
             let has_pmi = self.hint == NodeMpi::Step;
             variables.retain(|it| it.starts_with("DC_") || has_pmi && it.starts_with("PMI_"));
         } else if family == MpiFamily::Pmix {
@@ -211,7 +212,8 @@ impl Starter {
         self.gang.as_mut()?.native.as_mut()
     }
 
-    /// Makes the socket of a process that is about to be launched. Returns its end, and its variables for MPI.
+    /// Creates the PMI socket of a process that is about to be launched. Returns the process's end, and its MPI
+    /// variables.
     pub(super) fn connect_rank(
         &mut self,
         world: u32,
@@ -246,7 +248,7 @@ impl Starter {
         Ok((theirs, strings(own.into_iter().chain(defaults))))
     }
 
-    /// Launches the rank at a seat; `list` is an additional variable, or empty.
+    /// Launches the rank of a slot; `list` is an additional variable, or empty.
     pub(super) fn launch_rank(
         &mut self,
         seat: usize,

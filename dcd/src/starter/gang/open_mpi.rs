@@ -37,10 +37,10 @@ pub fn settings(at: &Situation<'_>) -> Vec<String> {
         "MPIR_CVAR_PMI_VERSION=1".to_owned(),
     ];
     let mut set = |setting: &str| settings.push(format!("OMPI_MCA_{setting}"));
-    // The name in 4.1, and that in 5.
+    // The parameter's name in Open MPI 4.1, and its name in 5.
     set(&format!("btl_vader_backing_directory={directory}"));
     set(&format!("btl_sm_backing_directory={directory}"));
-    // A rank that ends removes the files of its session, while others still need their shared memory.
+    // A rank that ends removes its session's files, while others still need their shared memory.
     set(&format!("orte_tmpdir_base={directory}/{SESSION}"));
     // The job's key, without which Omni-Path refuses to start.
     set(&format!("orte_precondition_transports={:016x}-{:016x}", (key >> 64) as u64, key as u64));
@@ -55,7 +55,7 @@ pub fn settings(at: &Situation<'_>) -> Vec<String> {
             set(&format!("btl_tcp_if_exclude=127.0.0.1/8,sppp,{}", interfaces.host_only.join(",")));
         }
     } else if !has(&["pml", "mtl", "btl"]) {
-        // Without looking for networks it starts in half the time. Spawned processes are reached by TCP alone.
+        // Without probing for networks Open MPI starts in half the time. Spawned processes are reachable only by TCP.
         set("pml=ob1");
         set(if at.may_spawn { "btl=^uct,openib,ofi,usnic" } else { "btl=^tcp,uct,openib,ofi,usnic" });
         if at.may_spawn && may_choose_interfaces() {
@@ -65,7 +65,7 @@ pub fn settings(at: &Situation<'_>) -> Vec<String> {
     settings
 }
 
-/// Open MPI's files of settings: the user's, and those of the installations that the ranks may be of.
+/// Open MPI's parameter files: the user's, and those of the installations that the ranks may use.
 fn parameter_files(at: &Situation<'_>) -> impl Iterator<Item = PathBuf> {
     let as_path = |bytes| Path::new(OsStr::from_bytes(bytes));
     let variable = |name: &str| at.env.iter().find_map(|it| it.to_bytes().strip_prefix(name.as_bytes()));
@@ -76,7 +76,7 @@ fn parameter_files(at: &Situation<'_>) -> impl Iterator<Item = PathBuf> {
     own.chain(user).chain([PathBuf::from("/etc/openmpi/openmpi-mca-params.conf")])
 }
 
-/// Open MPI switches TCP off if interfaces are both included and excluded.
+/// Whether a parameter file selects interfaces. Open MPI turns TCP off if interfaces are both included and excluded.
 fn names_interfaces(file: &Path) -> bool {
     let text = std::fs::read_to_string(file).unwrap_or_default();
     text.lines().any(|line| INTERFACE_SETTINGS.iter().any(|name| line.trim_start().starts_with(name)))

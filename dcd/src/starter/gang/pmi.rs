@@ -19,10 +19,10 @@ const STORE_BYTES_MAX: usize = 256 << 20;
 /// What the caller must do after a line.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Act {
-    /// Send this to the rank at a seat.
+    /// Send this reply to the rank in a slot.
     Answer(usize, String),
     /// All of a group's ranks on this node are in the barrier. Send these bytes to the group's nodes;
-    /// [`Server::on_fenced`] takes those of all.
+    /// [`PmiServer::on_fenced`] takes those of all.
     Fence { group: u64, nodes: u32, bytes: Vec<u8> },
     /// A rank has called MPI_Abort with this code.
     Abort(usize, i32),
@@ -30,14 +30,14 @@ pub enum Act {
     Init,
     /// A rank wants PMI-2, and gets an error.
     OtherVersion,
-    /// The rank at a seat waits for the answer of the gang's services.
+    /// The rank in a slot waits for a reply from the gang's services.
     Request(usize, Request),
 }
 
-/// How far a rank has come with MPI.
+/// Where a rank is relative to MPI_Init and MPI_Finalize.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum Phase {
-    /// It has not called MPI_Init.
+    /// The rank has not called MPI_Init.
     #[default]
     Outside,
     Inside,
@@ -51,7 +51,7 @@ struct Client {
     line: Vec<u8>,
     spawn: Option<SpawnLines>,
     waits: bool,
-    /// Whether it has put something before its last barrier, and since then.
+    /// Whether the rank has put a value before its last barrier, and whether since then.
     has_put: (bool, bool),
 }
 
@@ -66,7 +66,7 @@ impl Client {
 #[derive(Debug)]
 struct Barrier {
     tag: String,
-    /// The seats of its ranks on this node, and those that have not come yet.
+    /// The slots of the barrier's ranks on this node; `missing` has those that have not arrived.
     seats: BTreeSet<usize>,
     missing: BTreeSet<usize>,
     nodes: u32,
@@ -74,11 +74,11 @@ struct Barrier {
 
 #[derive(Debug)]
 pub struct Server {
-    /// The name of the ranks' store. MPICH 5 names its shared memory after it, so that no two gangs have the same.
+    /// The name of the key-value store. MPICH 5 names its shared memory after it, so it must differ between gangs.
     name: String,
-    /// The rank at each seat.
+    /// The rank in each slot.
     ranks: Vec<u32>,
-    /// The number of each one's program.
+    /// The program number of each slot.
     programs: Vec<u32>,
     /// The node of each rank of the job.
     nodes: Vec<u32>,
@@ -91,12 +91,12 @@ pub struct Server {
     /// Keys and values put since the last barrier of all nodes.
     new: Writer,
     clients: Vec<Client>,
-    /// The ranks that have not entered the last barrier, which was given up: they are let through.
+    /// The ranks that had not entered the final barrier when it was abandoned: they pass without waiting.
     late: BTreeSet<usize>,
 }
 
 impl Server {
-    /// A server for the ranks of this node, and the number of each one's program. `nodes`: the node of each
+    /// Creates a server for this node's `ranks`, whose program numbers are `programs`. `nodes` holds the node of each
     /// rank of the job.
     #[must_use]
     pub fn new(name: String, ranks: Vec<u32>, programs: Vec<u32>, nodes: &[u32]) -> Self {
@@ -127,7 +127,7 @@ impl Server {
         self.universe
     }
 
-    /// The ranks were spawned, and find their parents by these values.
+    /// Marks the ranks as spawned, and stores the values by which they find their parents.
     pub fn set_spawned(&mut self, values: Vec<(String, String)>) {
         self.is_spawned = true;
         self.store.extend(values);
@@ -139,7 +139,7 @@ impl Server {
         self.ranks.len()
     }
 
-    /// The seat of a rank on this node.
+    /// The slot of a rank on this node.
     #[must_use]
     pub fn seat_of(&self, rank: u32) -> Option<usize> {
         self.ranks.iter().position(|here| *here == rank)
@@ -262,7 +262,7 @@ impl Server {
 
     fn get(&self, key: &str) -> Option<&str> {
         match key {
-            // Without it ranks compare the names of their hosts.
+            // Without the mapping, ranks compare their host names.
             "PMI_process_mapping" if self.mapping.len() < VALUE_BYTES => Some(&self.mapping),
             key => self.store.get(key).map(String::as_str),
         }
@@ -340,7 +340,7 @@ impl Server {
         Act::Fence { group, nodes, bytes }
     }
 
-    /// Every node has reached the barrier: takes the combined bytes of all of them.
+    /// Completes a barrier that every node has reached, given the combined bytes of all nodes.
     pub fn on_fenced(&mut self, group: u64, bytes: &[u8], acts: &mut Vec<Act>) -> Result<(), DecodeError> {
         let r = &mut Reader::new(bytes);
         while !r.rest().is_empty() {
@@ -383,7 +383,7 @@ impl Server {
     }
 }
 
-/// The same number on every node (FNV-1a), and never [`Fence::ALL`].
+/// Hashes a group's name (FNV-1a) to a number that is the same on every node, and never [`Fence::ALL`].
 pub fn group_number(name: &str) -> u64 {
     let mix = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
     name.bytes().fold(0xcbf2_9ce4_8422_2325, mix).max(1)

@@ -4,10 +4,10 @@ use crate::starter::pmix::protocol::{Program, Reply, Request, Spawn};
 
 /// The first byte of a published value says that it is text, as in PMIx.
 const TEXT: u8 = 3;
-/// The most bytes of a spawn's lines.
+/// Maximum total size of the lines of a spawn request.
 const SPAWN_BYTES_MAX: usize = 4 << 20;
 
-/// The request of a line such as `cmd=publish_name service=sea port=P`. Names may contain spaces.
+/// Parses a line such as `cmd=publish_name service=sea port=P`. Names may contain spaces.
 pub fn of_line(line: &str) -> Option<Request> {
     let (command, rest) = line.split_once(" service=")?;
     Some(match command {
@@ -40,7 +40,7 @@ pub fn answer(request: &Request, reply: &Reply) -> String {
     format!("cmd={command}_result {result}\n")
 }
 
-/// A spawn that is being read: for each program, lines of `name=value` from `mcmd=spawn` to `endcmd`.
+/// Parses a spawn request: for each program, lines of `name=value` from `mcmd=spawn` to `endcmd`.
 #[derive(Default, Debug)]
 pub struct SpawnLines {
     spawn: Spawn,

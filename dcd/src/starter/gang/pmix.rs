@@ -22,16 +22,16 @@ use std::os::unix::net::UnixStream;
 const PMIX_READ_BYTES: usize = 64 << 10;
 /// libpmix has hwloc discover the machine, for devices that dc never asks it about. That would be most of its start.
 const SERVER_VARIABLES: [&CStr; 2] = [c"HWLOC_PLUGINS_PATH=/dev/null", c"HWLOC_COMPONENTS=no_os,stop"];
-/// libpmix's store in shared memory nearly halves the start of 64 ranks, but keeps 8 MiB for each spawned world until
-/// the job ends. Smaller jobs than this do without it.
+/// libpmix's shared-memory store nearly halves the start of 64 ranks, but keeps 8 MiB for each spawned world until the
+/// job ends. Jobs with fewer ranks than this do without it.
 const SHARED_STORE_RANKS: usize = 16;
-/// Not those of libpmix 5 and later, which Open MPI 4.1 does not know.
+/// Excludes the stores of libpmix 5 and later, which Open MPI 4.1 does not know.
 const SHARED_STORE: &CStr = c"PMIX_MCA_gds=^shmem,shmem2,shmem3";
 const PLAIN_STORE: &CStr = c"PMIX_MCA_gds=hash";
 /// Makes MPI_Init of Open MPI fail, by a component that does not exist. Without a server each rank would be 0 of 1.
 const WITHOUT_SERVER: &str = "OMPI_MCA_pml=dc_has_no_pmix_server";
 
-/// The PMIx server of this node.
+/// The connection to this node's PMIx server.
 #[derive(Debug)]
 pub struct Pmix {
     socket: UnixStream,
@@ -96,8 +96,8 @@ impl Starter {
         Ok(())
     }
 
-    /// Tells the server of a world, with the program and the CPUs of each rank on this node. Returns whether there is a
-    /// server, whose answer launches the world.
+    /// Registers a world with the PMIx server, with the program and CPUs of each local rank. Returns whether there is a
+    /// server, whose reply launches the world.
     pub(super) fn register_world(&mut self, number: u32, here: Vec<(u32, CpuSet)>) -> bool {
         let Some(native) = self.native().filter(|it| it.pmix.as_ref().is_some_and(|pmix| pmix.is_working))
         else {
@@ -188,7 +188,7 @@ impl Starter {
         }
     }
 
-    /// A write fails only if the server has ended, which is handled when it is reaped.
+    /// Sends a message to the PMIx server. That fails only if the server has ended, which is handled when it is reaped.
     pub(super) fn tell_pmix(&mut self, message: &ToServer) {
         let Some(pmix) = self.native().and_then(|native| native.pmix.as_mut()) else { return };
         // The server reads while another of its threads writes, so that a blocking write does not hang.

@@ -1,5 +1,5 @@
-//! Carries the ranks' requests to the gang's `services`, and their replies back. Over several nodes a round is an
-//! exchange, which a node with something to post begins; the scheduler then asks the other nodes for their parts.
+//! Passes the ranks' requests to the gang's `services`, and the replies back. Across nodes a round is an exchange,
+//! started by a node that has something to post; the scheduler then asks the other nodes for their contributions.
 
 use super::native::Waiter;
 use super::services::{Effect, Part, Post, SPAWNED_MAX, Services, Ticket};
@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 pub const SPAWN_FAILS: &str = "MPI_Comm_spawn fails";
-/// The group of the rounds among a gang's exchanges.
+/// The fence group that service rounds use.
 const ROUNDS: u64 = u64::MAX;
 /// How long a spawn waits for the cores of earlier processes. They exit some time after they have disconnected.
 const CORES_WAIT: Duration = Duration::from_secs(10);
@@ -32,7 +32,7 @@ pub struct Requests {
     /// This node's requests without a reply, by number.
     open: BTreeMap<u32, (Client, Request, Instant)>,
     last_number: u32,
-    /// For the next round.
+    /// The posts for the next round.
     posts: Vec<Post>,
     rounds_begun: u32,
     is_in_round: bool,
@@ -69,19 +69,19 @@ impl Starter {
         self.run_rounds();
     }
 
-    /// Begins a round if there is something to post. On one node it is over at once.
+    /// Starts a round if there is something to post. On a single node the round completes at once.
     fn run_rounds(&mut self) {
         while let Some(native) = self.native()
             && !native.requests.is_in_round
             && !native.requests.posts.is_empty()
         {
             let Some(id) = self.join_round() else { continue };
-            // A repeated part makes the scheduler ask the other nodes at once.
+            // A resent contribution makes the scheduler ask the other nodes at once.
             self.send_pending_part(id);
         }
     }
 
-    /// The scheduler asks for this node's part of an exchange: another node may have begun a round.
+    /// Joins a round that another node may have started, when the scheduler asks for this node's contribution.
     pub(in crate::starter) fn on_round_wanted(&mut self, id: FenceId) {
         if let Some(native) = self.native()
             && !native.requests.is_in_round
@@ -96,7 +96,7 @@ impl Starter {
         }
     }
 
-    /// Returns the exchange, if there are other nodes to wait for.
+    /// Contributes to the next round; returns the exchange, if there are other nodes to wait for.
     fn join_round(&mut self) -> Option<FenceId> {
         let (spare, free) = self.spare_cores();
         let native = self.native()?;
@@ -128,7 +128,7 @@ impl Starter {
         self.run_rounds();
     }
 
-    /// Posts that follow from the effects wait until all effects are carried out.
+    /// Applies a completed round. Posts caused by its effects wait until all effects are carried out.
     fn apply_round(&mut self, parts: Vec<Part>) {
         let Some(native) = self.native() else { return };
         let here = native.node;

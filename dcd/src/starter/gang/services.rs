@@ -1,6 +1,6 @@
-//! The services of a gang that span its nodes: published names, spawns, addresses on demand. Every node keeps the same
-//! state, by applying the same rounds: in each, every node contributes a [`Part`], and all get the parts of all.
-//! No I/O; `requests` carries the rounds and acts on their effects.
+//! The services of a gang that span its nodes: published names, spawns, addresses on demand. All nodes keep the same
+//! state by applying the same rounds: in each, every node sends a [`RoundContribution`] and receives those of all. No
+//! I/O; `requests` runs the rounds and carries out their effects.
 
 use crate::starter::pmix::protocol::{Member, Mpi, Reply, Request, Spawn};
 use dc_model::layouts;
@@ -11,7 +11,7 @@ const NAMES_BYTES_MAX: usize = 64 << 20;
 /// The most processes of one spawn, with --oversubscribe too.
 pub const SPAWNED_MAX: u64 = 4096;
 
-/// Names a request, among those of all nodes.
+/// Identifies a request across all nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Ticket {
     pub node: u32,
@@ -38,7 +38,7 @@ pub enum Post {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Part {
     pub node: u32,
-    /// The job's cores on the node beyond one for each rank, and those of them without a spawned process.
+    /// The job's cores on the node beyond one for each rank; `free` counts those without a spawned process.
     pub spare: u32,
     pub free: u32,
     pub posts: Vec<Post>,
@@ -51,17 +51,17 @@ layouts! { Mpi;
     struct Part { node, spare, free, posts }
 }
 
-/// The same on every node; each acts on those that concern it.
+/// A result of a service round. All nodes compute the same effects, and each acts on those that concern it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Effect {
     Reply(Ticket, Reply),
-    /// Start a world, each rank on its node. Every node answers by [`Post::Started`].
+    /// Start a world, each rank on its node. Every node answers with [`ServicePost::Started`].
     Start {
         world: u32,
         nodes: Vec<u32>,
         spawn: Spawn,
     },
-    /// A spawn lacks cores. It fits once other processes have ended, if `wanted` is at most `spare`.
+    /// A spawn lacks cores. It fits once other processes have ended, if it needs at most `spare`.
     NoRoom {
         ticket: Ticket,
         wanted: u64,
@@ -74,7 +74,7 @@ pub enum Effect {
         world: u32,
         error: String,
     },
-    /// The member's node answers by [`Post::Addresses`].
+    /// Fetch a process's addresses; its node answers with [`ServicePost::Addresses`].
     Fetch(Member),
 }
 
@@ -88,7 +88,7 @@ struct Starting {
 #[derive(Default, Debug)]
 pub struct Services {
     may_oversubscribe: bool,
-    /// Each with its value, and whether a lookup removes it.
+    /// The published names, each with its value and whether a lookup removes it.
     names: BTreeMap<Vec<u8>, (Vec<u8>, bool)>,
     names_bytes: usize,
     lookups: Vec<(Vec<u8>, Ticket)>,
@@ -175,7 +175,8 @@ impl Services {
         Reply::Done(Vec::new())
     }
 
-    /// Fills free cores, beginning with the caller's node. Further processes are spread evenly, if they are allowed.
+    /// Places a spawn on free cores, starting with the caller's node. Excess processes are spread evenly, if
+    /// oversubscription is allowed.
     fn place(&mut self, ticket: Ticket, spawn: Spawn, parts: &mut [Part]) -> Effect {
         let wanted: u64 = spawn.programs.iter().map(|program| u64::from(program.count)).sum();
         let sum = |of: fn(&Part) -> u32| parts.iter().map(|part| u64::from(of(part))).sum();

@@ -6,7 +6,7 @@ use crate::starter::safe_sets::{SAFE_SETS, SetAgreement, SetPart};
 use dc_model::{Attempt, Restart};
 
 impl Starter {
-    /// The gang goes on from this set, or from its beginning: checkpoints may be pruned from here on.
+    /// Enables pruning, once the gang restarts from this set or from scratch.
     pub(super) fn begin_pruning(&mut self, from: Option<Restart>) {
         let Some(attempt) = self.native().map(|native| native.attempt) else { return };
         let Some(job) = &mut self.job else { return };
@@ -16,7 +16,8 @@ impl Starter {
         }
     }
 
-    /// Sends this node's part. That of a gang's only node is sent too: its dcd holds it back until it has made copies.
+    /// Sends this node's contribution, even if it is the gang's only node: its dcd holds it back until it has made
+    /// copies.
     pub(in crate::starter) fn on_set_part(&mut self, attempt: Attempt, part: &SetPart) {
         if let Some(native) = self.native().filter(|native| native.attempt == attempt) {
             native.waiters.insert(SAFE_SETS, Waiter::SafeSet);

@@ -7,10 +7,10 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::SystemTime;
 
-/// Those of MPICH 4, MPICH 5 and UCX.
+/// Name prefixes of the shared memory files of MPICH 4, MPICH 5 and UCX.
 const PREFIXES: [&str; 3] = ["mpich_shar_tmp", "mpich_shm_", "ucx_shm_posix_"];
 
-/// Only this user's files that were written since `begun`, and that no process uses.
+/// Removes this user's MPI shared memory files that were written since the given time and that no process uses.
 pub fn remove_unused(directory: &Path, begun: SystemTime) {
     let is_new =
         |meta: Metadata| meta.uid() == geteuid().as_raw() && meta.modified().is_ok_and(|at| at >= begun);
@@ -23,7 +23,8 @@ pub fn remove_unused(directory: &Path, begun: SystemTime) {
     }
 }
 
-/// Descriptors are looked at first: a rank of another job opens its file, maps it, and then closes it.
+/// Whether any process has the file open or mapped. Descriptors are checked first: a rank of another job opens its
+/// file, maps it, and then closes it.
 fn is_used(path: &Path) -> bool {
     let name = path.as_os_str().as_bytes();
     let has_open = |pid: Pid| {
@@ -49,7 +50,7 @@ mod tests {
         let directory = scratch.path().canonicalize().unwrap();
         let files =
             ["ucx_shm_posix_1", "mpich_shm_2", "ucx_shm_posix_3", "other"].map(|name| directory.join(name));
-        // Without a descriptor, which a child of another test could inherit.
+        // mknod opens no descriptor, which a child of another test could inherit.
         files.iter().for_each(|file| mknod(file, SFlag::S_IFREG, Mode::S_IRWXU, 0).unwrap());
         let _open = fs::File::open(&files[2]).unwrap();
         remove_unused(&directory, SystemTime::UNIX_EPOCH);

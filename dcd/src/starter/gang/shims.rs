@@ -1,5 +1,5 @@
-//! Ranks under an MPI's own launcher. It starts a shim for each rank, which connects to the starter; the kernels start
-//! when all shims are connected.
+//! Ranks under an MPI's own launcher. The launcher starts a shim for each rank, which connects to the starter; the
+//! kernels start when all shims are connected.
 
 use super::{Stage, Starter, memory_file, refused};
 use crate::starter::attempt::Event;
@@ -61,7 +61,7 @@ impl Starter {
         }
     }
 
-    /// Has a shim start its kernel; `extra` is an additional variable, or empty.
+    /// Tells a shim to start its kernel; `extra` is an additional variable, or empty.
     pub(super) fn order_shim(
         &mut self,
         connection: usize,
@@ -120,7 +120,7 @@ impl Starter {
         }
     }
 
-    /// Reported by the shim, or noticed as a child's end after the shim was killed.
+    /// Handles a kernel's end, as reported by its shim, or noticed as a child's exit after the shim was killed.
     fn on_kernel_ended(&mut self, seat: usize, end: End, usage: Usage) {
         let Some(gang) = &self.gang else { return };
         let keys = gang.seats[seat].keys.clone();
@@ -131,7 +131,7 @@ impl Starter {
         }
     }
 
-    /// A shim has disconnected without reporting an end: it was killed, and its kernel with it.
+    /// Handles a shim that disconnected without reporting an end: it was killed, and its kernel with it.
     pub(super) fn on_shim_gone(&mut self, connection: usize) {
         let Some(gang) = &mut self.gang else { return };
         gang.listener.close(connection);

@@ -1,5 +1,5 @@
-//! The processes of MPI_Comm_spawn. Each belongs to a rank on its node, its host: it has that rank's cores, control
-//! group and output, the rank's attempt lasts until it has ended, and its failure is the rank's.
+//! The processes of MPI_Comm_spawn. Each belongs to a rank on its node, its host. It uses the host's cores, cgroup and
+//! output; the host's attempt lasts until it has ended, and fails if it fails.
 
 use super::native::World;
 use super::pmi::{Phase, Server};
@@ -18,14 +18,14 @@ use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-/// The cores of a new process.
+/// Where a spawned process runs.
 #[derive(Clone, Debug)]
 pub struct Place {
-    /// The seat of its host.
+    /// The slot of the host rank.
     host: usize,
-    /// Empty if it is not bound.
+    /// The CPUs to bind to; empty if the process is unbound.
     cpus: CpuSet,
-    /// Whether the host has no core left for it.
+    /// Whether the host has no spare core left for the process.
     is_shared: bool,
 }
 
@@ -33,12 +33,12 @@ pub struct Place {
 pub struct Spawned {
     pub who: Member,
     pub seat: usize,
-    /// For messages.
+    /// The program's name, for messages.
     name: String,
     host: usize,
-    /// `None` until it is launched.
+    /// `None` until the process is launched.
     pid: Option<Pid>,
-    /// dc has killed it, so that its end is no failure.
+    /// dc has killed the process, so its end is no failure.
     is_killed: bool,
 }
 
@@ -72,7 +72,7 @@ impl Gang {
 }
 
 impl Starter {
-    /// The seats that can be hosts, each with its spare cores and its spawned processes.
+    /// The slots that can host spawned processes, each with its spare cores and its count of spawned processes.
     fn hosts(&self) -> Vec<(usize, &Entry, u32, u32)> {
         let Some(gang) = &self.gang else { return Vec::new() };
         let seats = gang.seats.iter().enumerate().filter(|(_, seat)| seat.output.is_some());
@@ -93,7 +93,8 @@ impl Starter {
         self.hosts().into_iter().fold((0, 0), add)
     }
 
-    /// On one machine a process beyond the spare cores may run on any CPU of dcrun.
+    /// Chooses the host of the next spawned process. On a single machine, a process beyond the spare cores may run on
+    /// any CPU of dcrun.
     fn next_place(&self) -> Option<Place> {
         let hosts = self.hosts().into_iter();
         let (host, entry, spare, used) =
@@ -104,7 +105,7 @@ impl Starter {
         Some(Place { host, cpus, is_shared: used >= spare })
     }
 
-    /// Adds a world; `nodes` is the node of each rank. It is launched once the PMIx server knows it.
+    /// Adds a spawned world, which is launched once the PMIx server knows it. `nodes` holds the node of each rank.
     pub(super) fn start_world(&mut self, number: u32, nodes: Vec<u32>, spawn: Spawn) {
         let Some(here) = self.native().map(|native| native.node) else { return };
         let of_rank =
@@ -229,7 +230,7 @@ impl Starter {
         self.kill_spawned(|process| process.who.world == world);
     }
 
-    /// The running processes that an attempt is the host of.
+    /// The running spawned processes that an attempt hosts.
     pub(in crate::starter) fn spawned_pids(&self, key: AttemptKey) -> Vec<Pid> {
         let spawned = self.gang.iter().flat_map(|gang| gang.spawned_by(key));
         spawned.filter(|process| !process.is_killed).filter_map(|process| process.pid).collect()
@@ -239,7 +240,7 @@ impl Starter {
         self.gang.iter().flat_map(|gang| gang.spawned_by(key)).for_each(|process| process.signal(signal));
     }
 
-    /// The attempt is over: kills its spawned processes, and lets its output end.
+    /// Kills the spawned processes of an attempt that has ended, and closes its output.
     pub(in crate::starter) fn end_hosting(&mut self, key: AttemptKey) {
         let Some(gang) = &mut self.gang else { return };
         if let Some(host) = gang.seats.iter().position(|seat| seat.keys.first() == Some(&key)) {
@@ -277,7 +278,7 @@ impl Starter {
     pub(in crate::starter) fn on_spawned_exited(&mut self, pid: Pid, end: End) -> bool {
         let found = self.gang.iter().flat_map(Gang::spawned).find(|process| process.pid == Some(pid));
         let Some((who, seat)) = found.map(|process| (process.who, process.seat)) else { return false };
-        // Its last messages may still be in the sockets.
+        // The process's last messages may still be in the sockets.
         self.on_rank_said(who.world, seat);
         self.on_pmix_said();
         let cpu_us = usage(pid).cpu_us;
@@ -318,7 +319,7 @@ impl Starter {
         true
     }
 
-    /// Ends the job as a failure, by a rank of this node.
+    /// Fails the job by failing one rank of this node.
     pub(super) fn fail_job(&mut self) {
         let holds_cores = |seat: &super::Seat| {
             seat.keys
@@ -344,7 +345,7 @@ impl Starter {
     }
 }
 
-/// The file of a program: as named if the name has a slash, else from the spawn's path, `path`, or its directory.
+/// Resolves a program: as named if the name has a slash, else from the spawn's path, `path`, or its directory.
 fn find(program: &Program, path: &[u8]) -> PathBuf {
     let as_path = |bytes| Path::new(OsStr::from_bytes(bytes));
     let name = as_path(&program.name);

@@ -1,4 +1,4 @@
-//! The dealer's loop: between dcrun's connection and the workers' pipes.
+//! The node dispatcher's event loop, between dcrun's connection and the workers' pipes.
 
 use super::seat::Seat;
 use super::{STOPPED, own_peer};
@@ -24,14 +24,14 @@ struct Table {
     dealer: Dealer,
     out: Actions,
     seats: BTreeMap<u32, Seat>,
-    /// Keepers that have not named their subtask yet.
+    /// Supervisors that have not sent their subtask number yet.
     arrivals: Vec<Seat>,
     scratch: Vec<u8>,
     began: Instant,
     now_ns: u64,
 }
 
-/// Deals until dcrun's connection ends.
+/// Dispatches items until dcrun's connection ends.
 pub(crate) fn deal(
     conn: Conn,
     listener: &UnixListener,
@@ -100,7 +100,7 @@ impl Table {
         Ok(())
     }
 
-    /// Returns which are ready: of `own`, and then three for each seat and arrival.
+    /// Polls, and returns the readiness of `own`, followed by three flags for each slot and each new supervisor.
     fn wait(&mut self, own: [PollFd<'_>; 2]) -> Vec<bool> {
         let watches = self.seats.iter().filter_map(|(id, seat)| self.dealer.watch(*id, seat.looked_ns));
         let wait_ns = watches
@@ -132,7 +132,7 @@ impl Table {
     }
 
     fn seat(&mut self, id: u32, seat: Seat) {
-        // The subtask's previous attempt.
+        // Drop the slot of the subtask's previous attempt.
         self.end(id, None);
         self.seats.insert(id, seat);
         self.step(Event::Joined(id));
@@ -148,16 +148,16 @@ impl Table {
         }
     }
 
-    /// Returns how many bytes there were.
+    /// Reads a worker's output once; returns the number of bytes.
     fn read(&mut self, id: u32) -> Option<usize> {
         let bytes = self.seats.get_mut(&id)?.read(&mut self.scratch)?;
         self.dealer.step(self.now_ns, Event::Output(id, bytes), &mut self.out);
         Some(bytes.len())
     }
 
-    /// A worker has ended; without a report, or if it was stopped, its keeper too.
+    /// Handles a worker's end. Without a report, or if it was stopped, its supervisor is gone too.
     fn end(&mut self, id: u32, report: Option<u32>) {
-        // No more than is there now: a process that it has left behind may go on writing.
+        // Read only what is in the pipe at this point: a leftover process may keep writing.
         let mut left = self.seats.get(&id).map_or(0, Seat::readable_bytes);
         while left > 0 {
             left = self.read(id).map_or(0, |count| left.saturating_sub(count));

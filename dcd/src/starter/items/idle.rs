@@ -1,5 +1,5 @@
-//! Tells a filter that waits for more input from one that works on a slow item: both are silent, with an empty pipe.
-//! A wrong "idle" only gives a busy filter one more item ahead.
+//! Distinguishes a filter that waits for more input from one that works on a slow item: both are silent, with an empty
+//! pipe. A wrong "idle" only sends a busy filter one more item ahead.
 
 use dc_host::process::children::descendants;
 use nix::unistd::Pid;
@@ -13,7 +13,7 @@ pub(super) enum Activity {
     Busy,
 }
 
-/// Of all processes below a keeper.
+/// The highest activity among all processes below a supervisor.
 pub(super) fn below(keeper: Pid) -> Activity {
     descendants(keeper).into_iter().map(of_process).max().unwrap_or(Activity::Idle)
 }

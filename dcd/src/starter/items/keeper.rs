@@ -20,13 +20,13 @@ use std::os::unix::net::UnixStream;
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// How long a keeper waits for a dealer. Time in which the job is paused does not count.
+/// How long a supervisor waits for the node dispatcher. Time in which the job is paused does not count.
 const PATIENCE: Duration = Duration::from_secs(90);
-/// Signals that act on the keeper too. All others that are sent to the rank are the worker's business.
+/// Signals that also act on the supervisor. All others that are sent to the rank are left to the worker.
 const OWN_SIGNALS: [Signal; 6] =
     [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP, Signal::SIGQUIT, Signal::SIGXCPU, Signal::SIGTSTP];
 
-/// The keeper's exit status, and why.
+/// The supervisor's exit status and error message.
 type Failed = (u8, String);
 
 struct Keeper {
@@ -99,7 +99,7 @@ impl Keeper {
         Ok(Self { program, argv, env, mask, signals, worker: None })
     }
 
-    /// Obeys a dealer; returns whether it has released the rank. Otherwise it is gone.
+    /// Executes the node dispatcher's commands. Returns true if it released the rank, false if it is gone.
     fn serve(&mut self, mut dealer: &UnixStream) -> Result<bool, Failed> {
         loop {
             let mut fds = [dealer.as_fd(), self.signals.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
@@ -133,7 +133,7 @@ impl Keeper {
             files.add_dup2(input.as_raw_fd(), 0)?;
             files.add_dup2(output.as_raw_fd(), 1)?;
             attributes.set_sigmask(&self.mask)?;
-            // Rust's runtime ignores it.
+            // Restore SIGPIPE, which Rust's runtime ignores.
             attributes.set_sigdefault(&Signal::SIGPIPE.into())?;
             attributes.set_flags(
                 PosixSpawnFlags::POSIX_SPAWN_SETSIGMASK | PosixSpawnFlags::POSIX_SPAWN_SETSIGDEF,
@@ -153,7 +153,8 @@ impl Keeper {
     }
 }
 
-/// Dies of a SIGTERM. If the starter has sent it, as at a preemption, the dealer learns that no item is to blame.
+/// Terminates this process by SIGTERM. If the starter sent it, as in a preemption, first reports that no item is to
+/// blame.
 fn terminate(mut dealer: &UnixStream, sender: Pid) {
     if sender == getppid() {
         let _ = dealer.write_all(&STOPPED.to_le_bytes());
@@ -161,7 +162,7 @@ fn terminate(mut dealer: &UnixStream, sender: Pid) {
     let _ = raise(Signal::SIGTERM).and_then(|()| SigSet::from(Signal::SIGTERM).thread_unblock());
 }
 
-/// The dealer's next word with its descriptors; `None` at the end of the connection.
+/// Receives the node dispatcher's next command with its descriptors; `None` at the end of the connection.
 fn receive(dealer: &UnixStream) -> Option<(u8, Vec<OwnedFd>)> {
     let (mut word, mut space, mut fds) = ([0], cmsg_space!([RawFd; 2]), Vec::new());
     let mut slices = [IoSliceMut::new(&mut word)];

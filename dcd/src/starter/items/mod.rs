@@ -1,10 +1,10 @@
-//! A node's part in `dcrun --items`. Each rank is a *keeper*: it starts the user's worker when told to, and reports
-//! its end, so a worker's death costs no attempt. The *dealer* is the helper process of a visit by dcrun: it owns the
-//! workers' pipes, and carries out what `items/src/dealer.rs` decides.
+//! A node's part of `dcrun --items`. Each rank is a *supervisor*: it starts the user's worker on command and reports
+//! its end, so a worker's death costs no attempt. The *node dispatcher* is the helper process of an exec session of
+//! dcrun: it owns the workers' pipes, and carries out the decisions of the `items` crate.
 //!
-//! Keepers connect to the dealer's abstract socket. They send numbers u32: first their subtask, then for each worker
-//! its exit status, or [`SIGNALLED`] and its signal; [`STOPPED`] when the starter stops the rank. The dealer sends single
-//! bytes: [`START`] with the worker's standard input and output, or [`RELEASE`].
+//! Supervisors connect to the node dispatcher's abstract socket. They send u32 numbers: first their subtask, then for
+//! each worker its exit status, or [`SIGNALLED`] and its signal; [`STOPPED`] when the starter stops the rank. The node
+//! dispatcher sends single bytes: [`START`] with the worker's standard input and output, or [`RELEASE`].
 
 mod dealer;
 mod idle;
@@ -24,7 +24,7 @@ use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
 
-/// The argument that makes the starter's program act as a keeper.
+/// The argument that makes the starter's program act as a worker supervisor.
 pub(super) const KEEPER_WORD: &str = "keep";
 const START: u8 = b'S';
 const RELEASE: u8 = b'R';
@@ -42,7 +42,8 @@ pub(super) fn command(hello: &Hello) -> Result<(CString, Vec<CString>), NulError
     Ok((c"/proc/self/exe".to_owned(), argv))
 }
 
-/// Dealer and keepers are children of the same starter, and several nodes may share a host.
+/// The node dispatcher's socket address. The name has the starter's pid and the node: dispatcher and supervisors are
+/// children of one starter, and several nodes may share a host.
 fn address(job: impl Display) -> io::Result<SocketAddr> {
     let node = std::env::var("DC_NODEID").unwrap_or_default();
     SocketAddr::from_abstract_name(format!("dc-items-{job}-{node}-{}", nix::unistd::getppid()))
@@ -54,7 +55,7 @@ pub(super) fn listen(job: impl Display) -> io::Result<UnixListener> {
     Ok(listener)
 }
 
-/// The process at the other end, if it is this user's: anybody can reach an abstract socket.
+/// The peer's pid, if the peer is this user's process: anybody can reach an abstract socket.
 fn own_peer(socket: &UnixStream) -> Option<Pid> {
     let peer = getsockopt(socket, PeerCredentials).ok()?;
     (peer.uid() == geteuid().as_raw()).then(|| Pid::from_raw(peer.pid()))

@@ -1,4 +1,4 @@
-//! The dealer's ends of one rank: the keeper's connection, and the pipes of its worker.
+//! The node dispatcher's handles of one rank: the supervisor's connection, and the pipes of its worker.
 
 use super::idle::{self, Activity};
 use super::{RELEASE, SIGNALLED, START, STOPPED};
@@ -29,17 +29,17 @@ pub(super) struct Seat {
 
 #[derive(Debug)]
 struct Pipes {
-    /// `None` once closed.
+    /// The write end of the worker's stdin; `None` once closed.
     input: Option<OwnedFd>,
-    /// The worker's end of it, which tells how much is unread.
+    /// The worker's end of its stdin, kept to count unread bytes.
     theirs: OwnedFd,
     unwritten: Buffer,
     closes: bool,
-    /// `None` at its end.
+    /// The read end of the worker's stdout; `None` after end of file.
     output: Option<OwnedFd>,
-    /// When it was last offered an item although it slept.
+    /// When the worker was last offered an item while it slept.
     offered_ns: Option<u64>,
-    /// It has taken such an item at once: its sleeping says nothing.
+    /// The worker took an item at once while it slept, so sleeping does not mean that it is busy.
     always_sleeps: bool,
 }
 
@@ -48,7 +48,7 @@ impl Seat {
         Self { keeper, pid, pipes: None, looked_ns: 0 }
     }
 
-    /// The keeper's connection, the worker's output and its input, as far as they are waited for.
+    /// The poll requests for the supervisor's connection, the worker's output and its input, where needed.
     pub fn interest(&self) -> [Option<PollFd<'_>>; 3] {
         let output = self.pipes.as_ref().and_then(|pipes| pipes.output.as_ref());
         let input = self.pipes.as_ref().filter(|pipes| !pipes.unwritten.front().is_empty());
@@ -61,7 +61,7 @@ impl Seat {
         ]
     }
 
-    /// The keeper's next number, once its connection is ready; `None` if the keeper is gone.
+    /// Reads the supervisor's next number, once its connection is ready; `None` if the supervisor is gone.
     pub fn hear(&mut self) -> Option<u32> {
         let mut number = [0; 4];
         self.keeper.read_exact(&mut number).ok().map(|()| u32::from_le_bytes(number))
@@ -100,13 +100,13 @@ impl Seat {
         let (rights, flags) = ([ControlMessage::ScmRights(fds)], MsgFlags::MSG_NOSIGNAL);
         let rights = if fds.is_empty() { &[][..] } else { &rights };
         match sendmsg::<UnixAddr>(self.keeper.as_raw_fd(), &[IoSlice::new(&[word])], rights, flags, None) {
-            // The end of its connection is read next.
+            // A closed connection is noticed by the next read.
             Ok(_) | Err(Errno::EPIPE | Errno::ECONNRESET) => Ok(()),
             Err(errno) => Err(errno),
         }
     }
 
-    /// Writes what the worker's input takes.
+    /// Writes as much as the worker's stdin accepts.
     pub fn write(&mut self) {
         let Some(Pipes { input, unwritten, closes, .. }) = &mut self.pipes else { return };
         if let Some(fd) = input.as_ref().filter(|_| !unwritten.front().is_empty()) {
@@ -139,7 +139,7 @@ impl Seat {
         self.pipes.as_ref().map_or(0, unread)
     }
 
-    /// Closes the pipes of a worker that has ended. `report`: the keeper's, unless that is gone too.
+    /// Closes the pipes of a worker that has ended. `report` is the supervisor's, unless that is gone too.
     pub fn end(&mut self, report: Option<u32>) -> Option<End> {
         let unread_bytes = self.unread_bytes() as u64;
         self.pipes.take()?;
@@ -176,7 +176,7 @@ impl Seat {
                 pipes.always_sleeps || pipes.offered_ns.is_some()
             }
         };
-        // It may have answered since its output was read.
+        // The worker may have answered since its output was read.
         is_idle && self.readable_bytes() == 0
     }
 }

@@ -1,4 +1,4 @@
-//! Whether a process can take over another subtask without losing input or output.
+//! Checks whether a process can take over another subtask without losing input or output.
 
 use crate::starter::Starter;
 use crate::starter::connect::RankEnds;
@@ -54,8 +54,8 @@ impl Outputs {
         Self([1, 2].map(|fd| stat(format!("/proc/{pid}/fd/{fd}").as_str()).ok().map(FileId::from)))
     }
 
-    /// Whether a process has one of the pipes open under a number that is not in `except`. They are closed after their
-    /// subtask, so that its later output would be lost.
+    /// Whether a process has one of the pipes open under a number that is not in `except`. The pipes are closed after
+    /// their subtask, so later output would be lost.
     fn are_open_in(self, pid: Pid, except: &[&str]) -> bool {
         let pipes = self.0.iter().flatten().filter(|file| file.is_pipe);
         let names: Vec<String> = pipes.map(|pipe| format!("pipe:[{}]", pipe.inode)).collect();
@@ -80,7 +80,7 @@ impl Starter {
         both.is_some_and(|(job, entry)| job.files.plan().stdin.is_for(entry.launch.subtask))
     }
 
-    /// Why the process of an attempt can take no other subtask.
+    /// Why the process of an attempt cannot take any other subtask.
     pub(super) fn unfit_process(&mut self, key: AttemptKey) -> Option<Unfit> {
         let entry = self.table.get(key)?;
         let (pid, outputs) = (entry.process?.pid, entry.outputs);
@@ -96,8 +96,8 @@ impl Starter {
             .then_some(Unfit::Shared)
     }
 
-    /// Why an attempt cannot run in the process of the one `ahead`. A follower has its forerunner's cores, memory
-    /// and devices.
+    /// Why an attempt cannot run in the process of its predecessor `ahead`. A successor always has its predecessor's
+    /// cores, memory and devices.
     pub(super) fn unfit_follower(&self, ahead: AttemptKey, key: AttemptKey) -> Option<Unfit> {
         let (old, new) = (&self.table.get(ahead)?.launch, &self.table.get(key)?.launch);
         if !command_line(old).eq(command_line(new)) {

@@ -1,6 +1,6 @@
-//! `dc_next`: a process that has finished its subtask takes over its follower. It waits as a part of the finished
-//! attempt, which keeps its lane and cores; if it is dismissed, that attempt ends with the process, as any other.
-//! The messages are in `spool/src/kernel/next.rs`.
+//! Persistent workers: a process that has finished its subtask calls `dc_next` and takes over the successor attempt. It
+//! waits as part of the finished attempt, which keeps its rank slot and cores; if it is dismissed, that attempt ends
+//! with the process, as usual. The messages are in `spool/src/kernel/next.rs`.
 
 mod fit;
 
@@ -40,9 +40,9 @@ const FLAGS: SockFlag = SockFlag::SOCK_CLOEXEC.union(SockFlag::SOCK_NONBLOCK);
 #[derive(Debug)]
 struct Stayer {
     socket: OwnedFd,
-    /// Its variables that belong to a subtask.
+    /// The worker's subtask-specific variables.
     variables: Vec<CString>,
-    /// Set while it waits: since when, and what it has used.
+    /// Set while the worker waits in `dc_next`: since when, and its resource usage.
     done: Option<(Instant, Done)>,
 }
 
@@ -50,12 +50,12 @@ struct Stayer {
 pub(super) struct Stayers {
     sockets: Option<(Epoll, OwnedFd)>,
     by_pid: HashMap<Pid, Stayer>,
-    /// The reasons that the user was given.
+    /// The reasons against reuse that were already reported to the user.
     told: Vec<Unfit>,
 }
 
 impl Stayers {
-    /// Without a socket `dc_next` returns 0, and each subtask gets a process.
+    /// Opens the socket for `dc_next`. If that fails, `dc_next` returns 0, and each subtask gets a new process.
     pub(super) fn listen(&mut self, job: JobUuid) {
         let open = || {
             let progress = format!("/proc/{}/fd/{}", std::process::id(), super::PROGRESS);
@@ -69,7 +69,7 @@ impl Stayers {
         self.sockets = open().ok();
     }
 
-    /// Readable when a process connects, asks or ends.
+    /// A descriptor that is readable when a worker connects, asks for a subtask or exits.
     pub(super) fn bell(&self) -> Option<BorrowedFd<'_>> {
         self.sockets.as_ref().map(|(epoll, _)| epoll.0.as_fd())
     }
@@ -78,7 +78,8 @@ impl Stayers {
         self.by_pid.contains_key(&pid)
     }
 
-    /// Ends a connection, so that `dc_next` returns 0. A held child may have a copy of the socket.
+    /// Shuts a connection down, so that `dc_next` returns 0. Closing is not enough: a prelaunched child may have a copy
+    /// of the socket.
     pub(super) fn close(&mut self, pid: Pid) {
         if let (Some(stayer), Some((epoll, _))) = (self.by_pid.remove(&pid), &self.sockets) {
             let _ = epoll.delete(&stayer.socket);
@@ -126,7 +127,7 @@ impl Starter {
         if let Some((job, hello)) = self.job.as_mut().zip(self.hello.as_ref()) {
             job.make_room_for_sockets(hello.ranks);
         }
-        // The exec of a process that was held may not have been noticed yet.
+        // The exec of a prelaunched process may not have been noticed yet.
         self.on_event(key, Event::Freed);
         self.look_at_executing();
         let (Ok(strings), Some((epoll, _))) = (self.strings_of(key), &self.stayers.sockets) else { return };
@@ -157,7 +158,7 @@ impl Starter {
         }
     }
 
-    /// An attempt's process has finished its subtask, and waits.
+    /// Handles a worker that has finished its subtask and waits for the next.
     fn on_asked(&mut self, key: AttemptKey) {
         if let Some(unfit) = self.unfit_process(key) {
             self.tell_unfit(unfit);
@@ -181,14 +182,14 @@ impl Starter {
         self.stayers.by_pid.get(&pid)?.done.map(|_| pid)
     }
 
-    /// If an attempt's process waits and has a follower, lets the follower begin. Returns whether that is so.
+    /// Starts the successor if the attempt's process waits in `dc_next` and has one. Returns whether that is so.
     pub(super) fn offer_follower(&mut self, key: AttemptKey) -> bool {
         let follower = self.waiting_pid(key).and_then(|_| self.table.get(key)?.follower);
         let Some((follower, entry)) = follower.and_then(|key| Some((key, self.table.get(key)?))) else {
             return false;
         };
         if let (State::Held, Some(held)) = (entry.state, entry.process) {
-            // It has continued only if the waiting process has died.
+            // The prelaunched process can have resumed only if the waiting process has died.
             if !self.launcher.try_revoke(held.pid) {
                 return true;
             }
@@ -207,7 +208,7 @@ impl Starter {
             .for_each(|pid| self.stayers.close(pid));
     }
 
-    /// Launches an attempt in the process of its forerunner. `None`: there is no such process any more.
+    /// Launches an attempt in its predecessor's process. Returns `None` if that process is gone.
     pub(super) fn launch_in_forerunner(&mut self, key: AttemptKey) -> Option<Event> {
         let ahead = self.table.get(key)?.forerunner?;
         self.table.get(ahead).filter(|entry| entry.follower == Some(key) && entry.state.holds_cores())?;
@@ -244,7 +245,7 @@ impl Starter {
         let sent = sendmsg::<()>(stayer.socket.as_raw_fd(), &[IoSlice::new(&answer)], &rights, flags, None);
         (stayer.variables, stayer.done) = (variables, None);
         if sent.is_err() {
-            // The streams have begun, so the attempt must too. It fails by the signal, and is tried again.
+            // The streams are already open, so the attempt must start too. It fails by the signal, and is retried.
             self.kill_group(ahead);
         }
         // Processes that the kernel has left running stay with it.
@@ -266,7 +267,7 @@ impl Starter {
         Ok(Event::Started)
     }
 
-    /// Says once for each reason why processes do not stay.
+    /// Reports, once for each reason, why a process cannot be reused.
     fn tell_unfit(&mut self, unfit: Unfit) {
         if !self.stayers.told.contains(&unfit) {
             self.stayers.told.push(unfit);

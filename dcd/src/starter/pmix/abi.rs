@@ -101,7 +101,7 @@ pub type OnInfos = extern "C" fn(c_int, *const Info, usize, *mut c_void, Option<
 pub type OnFound = extern "C" fn(c_int, *const Published, usize, *mut c_void);
 pub type OnSpawned = extern "C" fn(c_int, *const c_char, *mut c_void);
 
-/// A C string in an array; cut if it is too long.
+/// Copies a C string into a fixed-size array, truncating it if necessary.
 pub fn characters<const N: usize>(text: &[u8]) -> [c_char; N] {
     let mut all = [0; N];
     for (place, byte) in all.iter_mut().take(N - 1).zip(text) {
@@ -121,7 +121,7 @@ impl Proc {
         Self { nspace: characters(nspace.as_bytes()), rank }
     }
 
-    /// `None` for a process of another job.
+    /// Converts to a world and rank; `None` for a process of another job.
     pub fn member(&self, job: &str) -> Option<Member> {
         let world = match String::from_utf8(text_of(&self.nspace)).ok()?.strip_prefix(job)? {
             "" => JOB,
@@ -141,7 +141,7 @@ impl Value {
     /// The content of a string or of bytes.
     ///
     /// # Safety
-    /// The value is the library's.
+    /// The value must come from libpmix.
     pub unsafe fn bytes(&self) -> Option<Vec<u8>> {
         // SAFETY: the kind names the member of the union.
         unsafe {

@@ -17,7 +17,7 @@ use std::os::unix::net::UnixStream;
 use std::ptr::{null, null_mut};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
-/// More functions than any version has.
+/// The size of the callback table: more entries than any libpmix version has.
 pub const FUNCTIONS: usize = 64;
 const GROUP_CONSTRUCT: c_int = 0;
 const PERSIST_FIRST_READ: u8 = 1;
@@ -53,7 +53,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Returns the table for `PMIx_server_init`.
+/// Initializes the shared state, and returns the callback table for `PMIx_server_init`.
 pub fn begin(nspace: &str, node: u32, socket: UnixStream) -> [*const c_void; FUNCTIONS] {
     let _ =
         SHARED.set(Shared { nspace: nspace.to_owned(), node, socket: socket.into(), open: Mutex::default() });
@@ -75,7 +75,8 @@ pub fn begin(nspace: &str, node: u32, socket: UnixStream) -> [*const c_void; FUN
     functions
 }
 
-/// Returns when the message is in the socket: the starter reads it before it judges a rank's end.
+/// Sends a message to the starter, blocking until it is in the socket: the starter reads it before it evaluates a
+/// rank's exit.
 pub fn tell(message: &FromServer) {
     if let Some(shared) = SHARED.get() {
         // Fails if the starter is gone, which needs no answer.
@@ -143,7 +144,7 @@ extern "C" fn on_fence(
     ask(Completion::Bytes(done), with, |ticket| FromServer::Collective { ticket, name, members, bytes })
 }
 
-/// Also for a disconnect: both only wait for all members.
+/// Handles connect and disconnect: both only wait for all members.
 extern "C" fn on_connect(
     procs: *const Proc,
     count: usize,
@@ -158,7 +159,7 @@ extern "C" fn on_connect(
     ask(Completion::Done(done), with, |ticket| FromServer::Collective { ticket, name, members, bytes })
 }
 
-/// A communicator of MPI sessions. It needs a number that no other has: each node proposes one.
+/// Constructs a communicator of MPI sessions, which needs a unique number: each node proposes one.
 extern "C" fn on_group(
     operation: c_int,
     name: *const c_char,
@@ -197,7 +198,7 @@ extern "C" fn on_addresses_wanted(
     member(of).map_or(NOT_FOUND, |of| request(Completion::Bytes(done), with, Request::Addresses(of)))
 }
 
-/// The stored value begins with its kind. An MPI publishes one name at a time.
+/// Publishes a name; the stored value starts with its type. MPI libraries publish one name at a time.
 extern "C" fn on_publish(
     _: &Proc,
     infos: *const Info,
@@ -277,7 +278,7 @@ extern "C" fn on_spawn(
     request(Completion::Spawn(done), with, Request::Spawn(spawn))
 }
 
-/// Gives a value to the library, which calls the function with the pointer once it has finished with it.
+/// Lends a value to libpmix, which calls the returned function with the pointer once it has finished with it.
 fn lend<T>(value: Box<T>) -> (Option<super::abi::Release>, *mut c_void) {
     extern "C" fn release<T>(value: *mut c_void) {
         // SAFETY: made below, and given back once.

@@ -1,4 +1,4 @@
-//! libpmix, loaded at run time: its start, and the registration of ranks.
+//! Loads libpmix at run time, initializes it, and registers ranks with it.
 //!
 //! Unsafe because it calls a C library by pointers.
 #![allow(unsafe_code)]
@@ -34,7 +34,7 @@ type SetupFork = unsafe extern "C" fn(*const Proc, *mut *const *const c_char) ->
 type OnAddresses = extern "C" fn(c_int, *const u8, usize, Box<Member>);
 type Addresses = unsafe extern "C" fn(*const Proc, OnAddresses, Box<Member>) -> c_int;
 
-/// The loaded and started library.
+/// The loaded and initialized libpmix.
 pub struct Library {
     job: Begin,
     session: CString,
@@ -154,7 +154,7 @@ impl Library {
             Info::number("pmix.univ.size", world.universe),
             Info::number("pmix.max.size", world.universe),
             Info::number("pmix.local.size", world.here.len() as u32),
-            // Open MPI 5 makes one elsewhere otherwise, and leaves it there.
+            // Otherwise Open MPI 5 creates a session directory elsewhere, and leaves it behind.
             Info::text("pmix.tmpdir", &self.session),
         ];
         infos.extend(
@@ -181,7 +181,8 @@ impl Library {
         ranks_of(self.job.node).map(process).map(register).collect()
     }
 
-    /// The data of each rank, its number first. If any is given, the library no longer derives ranks' nodes and seats.
+    /// The data of each rank, starting with its number. If any is given, libpmix does not derive the ranks' nodes and
+    /// local ranks itself.
     fn data_of_ranks(
         &self,
         world: &World,
@@ -211,7 +212,7 @@ impl Library {
         (0..).zip(&world.nodes).map(of_rank).collect()
     }
 
-    /// Sends the addresses of a rank on this node to the starter, once the rank has given them.
+    /// Sends the addresses of a local rank to the starter, once the rank has published them.
     pub fn send_addresses(&self, of: Member) {
         extern "C" fn send(status: c_int, data: *const u8, len: usize, of: Box<Member>) {
             // SAFETY: the library gives bytes with their length.

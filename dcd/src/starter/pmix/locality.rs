@@ -15,7 +15,7 @@ const LEVELS: [(&str, &str); 5] = [
     ("CR", "topology/thread_siblings_list"),
 ];
 
-/// PMIx's locality string; `None` for a rank that is not bound. `root` is [`CPUS`].
+/// Builds PMIx's locality string; `None` for an unbound rank. `root` is [`SYSFS_CPU_DIR`].
 pub fn of(root: &Path, cpus: &CpuSet) -> Option<String> {
     let directory = |cpu: u32| root.join(format!("cpu{cpu}"));
     let mut levels = Vec::new();

@@ -20,7 +20,7 @@ use std::sync::mpsc::{Receiver, channel};
 
 const READ_BYTES: usize = 64 << 10;
 
-/// The program, where its first argument is [`protocol::PMIX_WORD`].
+/// The entry point when the first argument is [`protocol::PMIX_ROLE_ARG`].
 #[must_use]
 pub fn main() -> ExitCode {
     serve(&UnixStream::from(own(PMI)))
@@ -48,7 +48,7 @@ fn serve(socket: &UnixStream) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Reads in a thread: the starter does not read while it writes, so that both sides could wait for each other.
+/// Reads in a separate thread: the starter does not read while it writes, so both sides could otherwise deadlock.
 fn start_reader(mut socket: UnixStream) -> std::io::Result<Receiver<ToServer>> {
     let (sender, messages) = channel();
     let (mut frames, mut bytes, mut message) = (FrameBuffer::default(), vec![0; READ_BYTES], Vec::new());

@@ -32,7 +32,7 @@ pub struct Program {
     pub count: u32,
     /// Variables in addition to the job's.
     pub env: Vec<Vec<u8>>,
-    /// Empty for the job's.
+    /// The working directory; empty for the job's.
     pub directory: Vec<u8>,
     /// Directories to search before those of `PATH`.
     pub path: Vec<u8>,
@@ -83,7 +83,7 @@ pub enum Reply {
 pub struct Begin {
     /// A namespace that no other job on this host has.
     pub nspace: String,
-    /// The names of its nodes.
+    /// The names of the job's nodes.
     pub hosts: Vec<Vec<u8>>,
     /// The index of this node.
     pub node: u32,
@@ -152,7 +152,7 @@ pub enum FromServer {
     },
 }
 
-/// The format of these messages. It is never stored.
+/// The wire format of the PMIx and service messages, which are never stored.
 #[derive(Debug)]
 pub struct Mpi;
 impl Format for Mpi {}
@@ -178,7 +178,7 @@ layouts! { Mpi;
     }
 }
 
-/// The kind of a frame whose message goes on in the next one: the addresses of a large job.
+/// The kind of a frame whose message continues in the next one, as the addresses of a large job do.
 pub const CONTINUED: u8 = 2;
 
 #[must_use]

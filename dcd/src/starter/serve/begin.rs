@@ -26,7 +26,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 use thiserror::Error;
 
-/// How long it waits for its first lease by default.
+/// How long a starter waits for its first lease by default.
 const FIRST_LEASE: Duration = Duration::from_secs(60);
 const FIRST_LEASE_MS_MAX: u64 = 24 * 3600 * 1000;
 
@@ -68,7 +68,7 @@ fn parse(mut words: impl Iterator<Item = OsString>) -> Result<Request, BeginErro
     Ok(Request { dir, first_lease, binds })
 }
 
-/// The program, with the words after `serve`.
+/// The entry point of a serving starter; takes the arguments after `serve`.
 #[must_use]
 pub fn main(words: impl Iterator<Item = OsString>) -> ExitCode {
     match parse(words).and_then(|request| begin(&request)) {
@@ -116,7 +116,7 @@ fn begin(request: &Request) -> Result<ExitCode, BeginError> {
             drop(news);
             let _ = setsid();
             let starter = make(request, progress)?;
-            // From here on messages go by its reports, not by standard error.
+            // From here on, errors are sent as reports, not to standard error.
             let null = File::options().read(true).write(true).open("/dev/null");
             let null = null.map_err(|e| BeginError::Os("opening /dev/null", e))?;
             dup2_stdin(&null).map_err(os("dup2"))?;
@@ -149,7 +149,7 @@ fn make(request: &Request, progress: OwnedFd) -> Result<Starter, BeginError> {
     let (control, output) = (Control::new(None), OutputSocket::new(None, starter_inc));
     let mut starter =
         Starter::new(control, output, progress).map_err(|e| BeginError::Os("the beginning", e))?;
-    // Behind that: its thread must be no other's to be signalled.
+    // After the starter has blocked signals, so that the lease's threads receive none.
     let lease = Lease::await_first(request.first_lease).map_err(os("timerfd"))?;
     listener.watch(lease.timer(), TIMER).map_err(os("epoll"))?;
     starter.binds = request.binds;

@@ -14,18 +14,19 @@ const PASSES_MAX: usize = 64;
 #[derive(Debug, Default)]
 pub struct Freezer {
     groups: Vec<PathBuf>,
-    /// Without the processes that were stopped already: they stay so.
+    /// The processes that this freezer stopped. Those that were stopped before are left out, and stay stopped.
     stopped: HashSet<Pid>,
 }
 
 impl Freezer {
-    /// Returns whether the group is frozen. This process must not be in it.
+    /// Freezes a cgroup, which must not contain this process; returns whether that worked.
     pub fn freeze(&mut self, group: &Path) -> bool {
         let file = group.join("cgroup.freeze");
         std::fs::write(&file, "1").map(|()| self.groups.push(file)).is_ok()
     }
 
-    /// Parents are stopped first and continued last, so that shells do not see their children stop.
+    /// Stops all descendants. Parents are stopped first and continued last, so that shells do not see their children
+    /// stop.
     pub fn stop_descendants(&mut self) {
         for _ in 0..PASSES_MAX {
             let count = self.stopped.len();
@@ -54,7 +55,8 @@ impl Freezer {
     }
 }
 
-/// The pid may have been reused, so the process is opened first and then checked to be a descendant.
+/// Signals a descendant. The pid may have been reused, so the process is opened first and its ancestry checked
+/// afterwards.
 fn signal(pid: Pid, signal: i32) -> bool {
     PidFd::open(pid).is_ok_and(|process| {
         let mut ancestors = std::iter::successors(children::parent_of(pid), |pid| children::parent_of(*pid));

@@ -15,19 +15,19 @@ use std::time::Duration;
 
 /// After the lease, the starter stays for this many lease lengths, so that its reports can be fetched.
 pub const STORY_LEASES: u32 = 10;
-/// It stays at least this long, however short leases are.
+/// The minimum time for which reports are retained, however short leases are.
 const STORY_MIN: Duration = Duration::from_secs(1);
 
 const INSTANT_NS_MAX: i64 = 100 * 365 * 24 * 3600 * 1_000_000_000;
 
 named_enum! {
     State {
-        /// No lease was given yet.
+        /// No lease was received yet.
         Awaited = "awaited",
         Held = "held",
-        /// The lease has run out: ranks are paused or run on, as the terms say, and none is launched.
+        /// The lease has expired: ranks are paused or keep running, as the terms say, and none is launched.
         Lapsed = "lapsed",
-        /// The lease has run out: nothing runs.
+        /// The lease has expired, and nothing runs.
         Over = "over",
         /// The starter is to exit: its reports were fetched, or the time for that is over.
         Ended = "ended",
@@ -36,14 +36,14 @@ named_enum! {
 
 named_enum! {
     Event {
-        /// A new end of the lease was received.
+        /// A new expiry time was received.
         Renewed = "renewed",
         RanOut = "ran out",
         /// The timer has fired under terms that keep the ranks.
         Expired = "expired",
-        /// The scheduler has killed the attempts that it has given up, and the lease is valid.
+        /// The scheduler has killed the attempts that it abandoned, and the lease is valid.
         Resumed = "resumed",
-        /// No client is connected, nothing runs, and no kept report or output matters.
+        /// No client is connected, nothing runs, and no retained report or output matters.
         Unneeded = "unneeded",
     }
 }
@@ -54,10 +54,11 @@ named_enum! {
         SetTimer = "set timer",
         /// Kill everything at once.
         KillAll = "kill all",
-        /// Set the timer to the end of the time in which reports can be fetched.
+        /// Set the timer to the end of the report retention time.
         Stay = "stay",
         End = "end",
-        /// Drop the attempts that have not begun, apply the terms to the others, and set the timer to their bound.
+        /// Drop the attempts that have not started, apply the terms to the others, and set the timer to the outage
+        /// limit.
         Pause = "pause",
         Thaw = "thaw",
     }
@@ -97,7 +98,7 @@ pub fn boottime_ns() -> u64 {
 pub struct Lease {
     state: State,
     timer: TimerFd,
-    /// The latest end that was received; 0 if none was.
+    /// The latest expiry time that was received; 0 if none was.
     said_ns: u64,
     ends_ns: u64,
     length: Duration,
@@ -107,7 +108,7 @@ pub struct Lease {
 }
 
 impl Lease {
-    /// A lease of this length until the first one is received.
+    /// Creates a provisional lease of this length, which holds until the first real one is received.
     ///
     /// # Errors
     /// When no timer or thread is available.
@@ -137,7 +138,7 @@ impl Lease {
         &self.timer
     }
 
-    /// Whether the lease has run out, so that nothing may start.
+    /// Whether the lease has expired, so that nothing may start.
     #[must_use]
     pub fn is_over(&self) -> bool {
         matches!(self.state, State::Lapsed | State::Over | State::Ended)
@@ -148,7 +149,7 @@ impl Lease {
         self.state == State::Lapsed
     }
 
-    /// Whether the latest end that was received is still to come.
+    /// Whether the latest expiry time is still in the future.
     #[must_use]
     pub fn is_valid(&self) -> bool {
         boottime_ns() < self.ends_ns || self.suspension.reprieve_ns().is_some()
@@ -176,7 +177,7 @@ impl Lease {
         !self.is_over() && self.is_valid()
     }
 
-    /// Whether the timer has fired since it was set; resets that. After a suspension it is set again instead.
+    /// Whether the timer has fired since it was set; resets that. After a suspension the timer is rearmed instead.
     pub fn has_run_out(&mut self) -> bool {
         let mut count = [0; 8];
         let has_fired = nix::unistd::read(&self.timer, &mut count).is_ok_and(|bytes| bytes == count.len());
@@ -191,8 +192,8 @@ impl Lease {
         has_fired
     }
 
-    /// Takes a new end of the lease. Returns whether it counts: it must be later than the one before, and in
-    /// the future unless it is the first.
+    /// Applies a new expiry time. Returns whether it is accepted: it must be later than the previous one, and in the
+    /// future unless it is the first.
     #[must_use]
     pub fn takes(&mut self, until_ns: u64) -> bool {
         let now_ns = boottime_ns();
@@ -205,7 +206,7 @@ impl Lease {
         is_news
     }
 
-    /// Applies an event; returns the acts that follow.
+    /// Applies an event; returns the resulting actions.
     pub fn on(&mut self, event: Event) -> &'static [Act] {
         let (state, acts) = next(self.state, event);
         self.state = state;
@@ -225,7 +226,7 @@ impl Lease {
         self.watch.expect(bound_ns, OnLeaseEnd::Kill);
     }
 
-    /// Sets the timer to the end of the time in which reports can be fetched.
+    /// Sets the timer to the end of the report retention time.
     pub fn set_to_story(&self) {
         self.watch.rest();
         let story = self.length.saturating_mul(STORY_LEASES).max(STORY_MIN);

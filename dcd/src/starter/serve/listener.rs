@@ -1,5 +1,5 @@
-//! The entrance of a serving starter: its socket and its lock in the job's directory, and the connections
-//! that have not sent their first message yet.
+//! The listener of a serving starter: its socket and its lock in the job's directory, and the connections that have not
+//! sent their first message yet.
 
 use crate::starter::client::{HeldElsewhere, LOCK, Lock, SOCKET};
 use dc_model::wire::{FrameBuffer, FromStarter, Opening, OutputAt, ToStarter};
@@ -53,7 +53,7 @@ pub enum ListenError {
     },
 }
 
-/// A connection whose first message has said what it is for.
+/// A new connection, classified by its first message.
 #[derive(Debug)]
 pub enum Incoming {
     /// Commands and reports; with the bytes that followed the first message.
@@ -106,13 +106,13 @@ impl Listener {
         Ok(Self { epoll, listener, silent: VecDeque::new(), tokens: 0, dir, lock, spare })
     }
 
-    /// The descriptor that is readable when [`Listener::take`] has something.
+    /// An epoll descriptor that is readable when [`StarterListener::take_connections`] has something.
     #[must_use]
     pub fn epoll(&self) -> &Epoll {
         &self.epoll
     }
 
-    /// Writes a note into the lock file for those who find a dead starter.
+    /// Writes a note into the lock file, for whoever finds this starter dead.
     pub fn note(&self, text: &[u8]) {
         let _ = self.lock.note(text);
     }
@@ -191,7 +191,7 @@ impl Listener {
         }
     }
 
-    /// Makes the listener's descriptor readable when this one is.
+    /// Adds another descriptor to the listener's epoll set.
     pub fn watch(&self, other: impl AsFd, token: u64) -> nix::Result<()> {
         self.epoll.add(other, EpollEvent::new(EpollFlags::EPOLLIN, token))
     }
@@ -201,7 +201,7 @@ impl Listener {
         matches!(fstatat(&self.dir, SOCKET, AtFlags::AT_SYMLINK_NOFOLLOW), Err(Errno::ENOENT))
     }
 
-    /// Removes the socket and then the lock file: in this order nobody takes the starter for dead.
+    /// Removes the socket and then the lock file: in this order nobody mistakes the starter for dead.
     pub fn close(self) {
         for name in [SOCKET, LOCK] {
             let _ = unlinkat(&self.dir, name, UnlinkatFlags::NoRemoveDir);
@@ -216,7 +216,7 @@ fn refuse(socket: &UnixStream, text: &str) -> Option<Incoming> {
     None
 }
 
-/// The socket gets its name only when it listens, so that whoever finds it can connect. Bound by way of the
+/// Listens under a temporary name and then renames the socket, so that whoever finds it can connect. Binds through the
 /// directory's descriptor, because the kernel limits socket paths to about a hundred bytes.
 fn listen_in(dir: &OwnedFd) -> nix::Result<OwnedFd> {
     let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;

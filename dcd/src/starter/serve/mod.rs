@@ -1,5 +1,5 @@
-//! A serving starter outlives its clients: it accepts connections in a job's directory on its node, and its
-//! lease ends at a time. A private starter has one connection, and its lease is the life of that socket.
+//! A serving starter outlives its clients: it accepts connections in a job's directory on its node, and its lease
+//! expires at a set time. A private starter has one connection, and its lease lasts as long as that socket.
 
 mod begin;
 mod freezer;
@@ -40,9 +40,9 @@ pub(super) struct Serve {
     /// The starter is to exit.
     is_ended: bool,
     pause: pause::Pause,
-    /// Ends up to this report are on disk.
+    /// End reports up to this sequence number are on disk.
     pub(super) saved_seq: u64,
-    /// Ranks were given up because the lease had run out, and nothing was launched since.
+    /// Ranks were abandoned because the lease expired, and nothing was launched since.
     has_lost_ranks: bool,
     /// SIGTERM was received, and nothing was launched since.
     is_terminated: bool,
@@ -63,12 +63,12 @@ impl Serve {
         }
     }
 
-    /// The descriptor that is readable when there are new connections, or the lease has run out.
+    /// An epoll descriptor that is readable when there are new connections, or the lease has expired.
     pub(super) fn bell(&self) -> &nix::sys::epoll::Epoll {
         self.listener.epoll()
     }
 
-    /// Records the control group for those who find a dead starter.
+    /// Records the cgroup in the lock file, for whoever finds this starter dead.
     pub(super) fn note_group(&self, dir: &[u8]) {
         self.listener.note(dir);
     }
@@ -137,7 +137,7 @@ impl Starter {
         }
     }
 
-    /// Kills everything that runs at once, and goes on serving: the ends are reported as usual.
+    /// Kills all processes at once, and continues serving: the ends are reported as usual.
     pub(super) fn strike(&mut self) {
         // Attempts that have ended by themselves do not count as killed.
         self.on_children();
@@ -149,7 +149,7 @@ impl Starter {
     }
 
     pub(super) fn stop_all(&mut self, signal: u8) {
-        // Held attempts first: they would start when the one they follow is killed.
+        // Prelaunched attempts are stopped first: they would start when their predecessor is killed.
         let (held, others): (Vec<_>, Vec<_>) = self
             .table
             .keys()
@@ -160,7 +160,8 @@ impl Starter {
         }
     }
 
-    /// Notes a SIGTERM. Returns whether this starter serves, and its lease lets the ranks have their grace.
+    /// Records a SIGTERM. Returns whether this is a serving starter whose lease still allows the ranks their grace
+    /// period.
     pub(super) fn note_terminated(&mut self) -> bool {
         self.serve.as_mut().is_some_and(|serve| {
             serve.is_terminated = true;
@@ -173,9 +174,9 @@ impl Starter {
         self.is_serving() && self.is_lease_over() && self.control.socket().is_none()
     }
 
-    /// Takes a new end of the lease. A private starter's lease has no end in time.
+    /// Extends the lease. A private starter's lease has no expiry time.
     pub(super) fn renew_lease(&mut self, until_boottime_ns: u64) {
-        // A renewal must not hide a lapse that the loop has not seen: attempts may have been given up during it.
+        // A renewal must not hide a lapse that the loop has not seen: attempts may have been abandoned during it.
         let is_late = |lease: &Lease| lease.terms().keeps_ranks() && !lease.is_over() && !lease.is_valid();
         if self.serve.as_ref().is_some_and(|serve| is_late(&serve.lease)) {
             self.on_lease(lease::Event::Expired);
@@ -211,7 +212,8 @@ impl Starter {
         })
     }
 
-    /// By the clock: the lease's timer may have fired unnoticed.
+    /// Whether the watchdog may have killed the ranks. Checks the clock, because the lease's timer may have fired
+    /// unnoticed.
     pub(super) fn may_watch_have_killed(&self) -> bool {
         self.serve
             .as_ref()
@@ -231,7 +233,7 @@ impl Starter {
         Ok(())
     }
 
-    /// Ends the starter after its lease, when no client needs its reports or the time to fetch them is over.
+    /// Decides whether to exit after the lease: when no client needs the reports, or their retention time has passed.
     pub(super) fn lease_ending(&mut self, is_idle: bool) -> Option<Ending> {
         // Without its socket no client can ever connect again.
         if let Some(serve) = &self.serve
@@ -252,7 +254,7 @@ impl Starter {
         self.serve.as_ref().map_or(is_over, |serve| serve.is_ended).then_some(Ending::Closed)
     }
 
-    /// Whether its output will never be read: the job ended without this node, and no command is attached.
+    /// Whether the output will never be read: the job ended without this node, and no command is attached.
     pub(super) fn is_given_up(&self) -> bool {
         self.serve.as_ref().is_some_and(|serve| serve.has_lost_ranks) && self.output.socket().is_none()
     }

@@ -1,4 +1,4 @@
-//! Pauses the ranks between the end of the lease and the scheduler's word on each of them.
+//! Pauses the ranks from the lease's expiry until the scheduler has decided on each of them.
 
 use super::lease::boottime_ns;
 use crate::starter::Starter;
@@ -12,14 +12,14 @@ use std::time::Instant;
 
 #[derive(Debug, Default)]
 pub struct Pause {
-    /// The start of the current pause, and the timers that stand still during it.
+    /// The start of the current pause, and the timers that are suspended during it.
     current: Option<(Instant, Timers)>,
     /// Start and end of the latest pause, by CLOCK_BOOTTIME.
     latest: Option<(u64, Option<u64>)>,
 }
 
 impl Starter {
-    /// Ends the attempts that have not begun: they must not begin without a lease.
+    /// Ends the attempts that have not started: they must not start without a lease.
     pub(super) fn drop_unstarted(&mut self) {
         self.on_children();
         for key in self.table.keys() {
@@ -49,7 +49,7 @@ impl Starter {
         }
     }
 
-    /// Lets the ranks go on, and moves their clocks past the pause.
+    /// Resumes the ranks, and shifts their clocks past the pause.
     pub(super) fn resume(&mut self) {
         let Some(serve) = &mut self.serve else { return };
         serve.lease.freezer().thaw();
@@ -69,7 +69,7 @@ impl Starter {
         self.tell_pause();
     }
 
-    /// The time as ranks count it: it stands still during a pause.
+    /// The current time for the ranks' clocks, which stop during a pause.
     pub(in crate::starter) fn rank_clock(&self) -> Instant {
         self.serve
             .as_ref()
@@ -88,8 +88,9 @@ impl Starter {
         self.pause_report().iter().for_each(|report| self.control.tell(report));
     }
 
-    /// The scheduler kills an attempt. If that has outlived the lease, its successor may be running, so processes
-    /// outside its process group must not get to resume either. Returns whether that is so.
+    /// Kills the whole process tree of an attempt that the scheduler kills after the lease lapsed; returns whether it
+    /// had lapsed. A newer attempt may be running elsewhere, so processes outside the process group must not resume
+    /// either.
     pub(in crate::starter) fn kill_if_lapsed(&mut self, key: AttemptKey) -> bool {
         let Some(serve) = self.serve.as_mut().filter(|serve| serve.lease.has_lapsed()) else { return false };
         serve.has_lost_ranks = true;

@@ -1,12 +1,12 @@
-//! Notices that this process was suspended, as Slurm suspends all processes of a job: it then gets the time of
-//! one lease to have its lease renewed. Only where the scheduler waits for suspended nodes.
+//! Detects that this process was suspended, as Slurm does to all processes of a job, and then allows one lease length
+//! for a renewal. Used only where the scheduler waits for suspended nodes.
 
 use super::lease::boottime_ns;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 const TICK: Duration = Duration::from_secs(1);
-/// A longer time between two ticks was a suspension.
+/// A longer gap between two ticks counts as a suspension.
 const GAP_NS: u64 = 6_000_000_000;
 
 #[derive(Debug, Default)]
@@ -20,7 +20,7 @@ struct Times {
 pub struct Suspension(Option<Arc<Mutex<Times>>>);
 
 impl Suspension {
-    /// Starts to watch, if this node may be suspended.
+    /// Starts the detector's thread, if this node may be suspended.
     pub fn watch() -> std::io::Result<Self> {
         if std::env::var_os(dc_model::cluster::SUSPENDABLE_VARIABLE).is_none() {
             return Ok(Self(None));

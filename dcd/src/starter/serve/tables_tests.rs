@@ -44,7 +44,7 @@ fn the_page_and_the_code_say_the_same_of_the_control_connection() {
     assert_eq!(page("control"), written!(link), "the page on the left, the code on the right");
 }
 
-/// Nothing runs in a state in which the lease has run out, and only a new lease leads back.
+/// An expired lease kills all ranks, and only a new lease lets ranks run again.
 #[test]
 fn whatever_has_run_out_has_killed() {
     use lease::{Act, Event, State};

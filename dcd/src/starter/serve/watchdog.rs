@@ -1,5 +1,5 @@
-//! A thread that enforces the end of the lease if the loop does not. Mostly the loop is in time; if it hangs
-//! in a system call (a file system that does not answer) this thread kills or pauses the ranks.
+//! A thread that enforces the lease's expiry if the event loop does not. If the loop hangs in a system call, as on an
+//! unresponsive file system, this thread kills or pauses the ranks.
 
 use super::freezer::Freezer;
 use super::lease::{boottime_ns, set_timer};
@@ -29,7 +29,7 @@ struct Shared {
     suspension: Suspension,
 }
 
-/// The loop's handle of the thread.
+/// The event loop's handle of the watchdog thread.
 #[derive(Debug)]
 pub struct Watchdog {
     shared: Arc<Shared>,
@@ -50,14 +50,14 @@ impl Watchdog {
         Ok(Self { shared })
     }
 
-    /// Sets the end of the lease, by CLOCK_BOOTTIME: the loop is expected to act on it.
+    /// Arms the watchdog for the lease's expiry, by CLOCK_BOOTTIME; the loop is expected to act first.
     pub fn expect(&self, lease_ends_ns: u64, on_end: OnLeaseEnd) {
         let at_ns = lease_ends_ns.saturating_add(LOOP_MAX.as_nanos() as u64);
         *lock(&self.shared.deadline) = Some((at_ns, on_end));
         set_timer(&self.shared.timer, at_ns);
     }
 
-    /// The loop has acted on the end of the lease: removes the deadline.
+    /// Removes the deadline, after the loop has handled the lease's expiry.
     pub fn rest(&self) {
         *lock(&self.shared.deadline) = None;
     }
@@ -81,7 +81,7 @@ impl Shared {
         }
     }
 
-    /// Returns whether the deadline has passed.
+    /// Kills or pauses the ranks if the deadline has passed; returns whether it has.
     fn enforce(&self) -> bool {
         let deadline = lock(&self.deadline);
         let Some((_, on_end)) = deadline.filter(|(at_ns, _)| *at_ns <= boottime_ns()) else { return false };

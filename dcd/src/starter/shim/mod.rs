@@ -1,5 +1,5 @@
-//! A rank's shim: started by an MPI's launcher in place of the kernel. It tells the starter its rank, gets
-//! its orders, binds and starts the kernel, and reports its end. Stopping and killing is up to the starter;
+//! A rank's shim, which an MPI launcher starts in place of the kernel. The shim sends its rank to the starter, receives
+//! a launch specification, binds and starts the kernel, and reports its end. The starter does the stopping and killing;
 //! when the starter is gone, the shim kills the kernel.
 
 pub mod protocol;
@@ -32,7 +32,7 @@ const RANK_VARIABLES: [(&str, &str); 4] = [
     ("PMIX_RANK", ""),
 ];
 
-/// The program, where its first argument is [`protocol::SHIM_WORD`].
+/// The entry point when the first argument is [`protocol::SHIM_ROLE_ARG`].
 #[must_use]
 pub fn main() -> ExitCode {
     // The exit status is not the kernel's, since launchers react to it: the starter gets the kernel's status.
@@ -142,7 +142,8 @@ fn rank() -> Option<(u32, u32)> {
     RANK_VARIABLES.iter().find_map(|(rank, size)| Some((number(rank)?, number(size).unwrap_or(0))))
 }
 
-/// Receives the orders and the streams (output, error, maybe input). `None`: the rank is not needed.
+/// Receives the launch specification and the streams (output, error, maybe input). `None` means that the rank is not
+/// needed.
 fn receive(starter: &OwnedFd) -> nix::Result<Option<(Orders, Vec<OwnedFd>)>> {
     let mut word = [0; 1];
     let mut space = cmsg_space!([RawFd; 4]);

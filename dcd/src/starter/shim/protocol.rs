@@ -12,7 +12,8 @@ use nix::unistd::Pid;
 pub const WORD_BYTES_MAX: usize = 16 << 10;
 /// The variable with the starter's address for shims: the socket's name and the token, in hexadecimal.
 pub const GANG_VARIABLE: &str = "DC_GANG";
-/// Settings that Open MPI 5's launcher takes from its environment alone: directory, host file. They are not for ranks.
+/// Settings that Open MPI 5's launcher takes only from its environment: directory and host file. Not passed on to
+/// ranks.
 pub const OF_PRTE: [&str; 2] = ["PRTE_MCA_prte_tmpdir_base", "PRTE_MCA_prte_default_hostfile"];
 /// The starter's first argument that makes it a shim.
 pub const SHIM_WORD: &str = "rank";
@@ -24,7 +25,7 @@ pub enum FromShim {
     Hello {
         /// Proves that the shim was started by this starter's launcher.
         token: [u8; TOKEN_BYTES],
-        /// Its rank in MPI.
+        /// The shim's MPI rank.
         rank: u32,
         /// The number of ranks in MPI.
         size: u32,
@@ -36,28 +37,28 @@ pub enum FromShim {
     Ended(End, Usage),
 }
 
-/// How to start the kernel. Sent as descriptors: this in a file, standard output, error, and maybe input.
+/// How a shim starts its kernel. Sent as descriptors: a file with this struct, standard output, error, and maybe input.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Orders {
     pub program: Vec<u8>,
-    /// Its arguments, argv\[0\] first.
+    /// The kernel's arguments, argv\[0\] first.
     pub argv: Vec<Vec<u8>>,
     /// Variables in addition to those that the launcher has set.
     pub env: Vec<Vec<u8>>,
     pub cwd: Option<Vec<u8>>,
-    /// CPUs to bind it to; empty: not bound.
+    /// The CPUs to bind the kernel to; empty for no binding.
     pub cpus: CpuSet,
     /// The NUMA node to prefer memory from.
     pub numa: Option<u32>,
-    /// The files by which it enters its control groups.
+    /// The files through which the kernel joins its cgroups.
     pub groups: Vec<Vec<u8>>,
     /// The initial limits of open files.
     pub files_max: Option<(u64, u64)>,
 }
 
-/// The datagram that carries the orders' descriptors.
+/// The datagram that carries the descriptors of a launch.
 pub const GO: u8 = 1;
-/// The starter's answer to the kernel's end: it may be reaped.
+/// The starter's reply to the kernel's end, which allows the shim to reap it.
 pub const REAP: u8 = 2;
 
 impl FromShim {
@@ -127,7 +128,7 @@ impl FromShim {
 }
 
 impl Orders {
-    /// Encodes the orders for the memory file.
+    /// Encodes the specification for the memory file.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut w = Writer::new();

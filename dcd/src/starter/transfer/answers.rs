@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Timeout for the next piece of a file, in ns.
 pub(crate) const PIECE_NS: u64 = 60_000_000_000;
 
-/// Lists the newest checkpoints of several places. An unreachable place counts as empty.
+/// Lists the newest checkpoints of several locations. An unreachable location counts as empty.
 pub(crate) fn list(
     line: &mut Line<'_>,
     places: &mut [Location<'_>],
@@ -33,7 +33,7 @@ pub(crate) fn list(
     line.say(&ToData::Copies(newest.take(COPIES_MAX).collect()))
 }
 
-/// Sends a checkpoint from the first place that has it.
+/// Sends a checkpoint from the first location that has it.
 pub(crate) fn send(
     line: &mut Line<'_>,
     places: &mut [Location<'_>],
@@ -72,7 +72,7 @@ pub(crate) fn pieces(file: &dc_spool::files::ReadFile, take: PieceSink<'_>) -> R
 /// Receives a checkpoint.
 pub(crate) fn take(line: &mut Line<'_>, mut incoming: Incoming, bytes: u64) -> Result<(), LineError> {
     line.say(&ToData::Length(Some(bytes)))?;
-    // All pieces are taken after an error too, so that the connection stays usable for other checkpoints.
+    // All pieces are read even after an error, so that the connection stays usable for other checkpoints.
     let mut appended = Ok(());
     line.hear_pieces::<FromData>(bytes, PIECE_NS, |piece| {
         if appended.is_ok() {

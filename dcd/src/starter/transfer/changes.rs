@@ -71,12 +71,12 @@ impl Changes {
         std::mem::take(&mut self.changed)
     }
 
-    /// Readable when [`Changes::take`] has more; `None` without inotify.
+    /// A descriptor that is readable when [`CheckpointWatcher::take_changed`] has more; `None` without inotify.
     pub fn as_fd(&self) -> Option<BorrowedFd<'_>> {
         self.inotify.as_ref().map(Inotify::as_fd)
     }
 
-    /// Longest time until the next call of [`Changes::take`], in ns.
+    /// Longest time until the next call of [`CheckpointWatcher::take_changed`], in ns.
     pub fn look_again_ns(&self) -> u64 {
         let is_all_told = self.inotify.is_some() && self.open.values().all(|(_, is_there)| *is_there);
         if is_all_told { u64::MAX } else { LOOK_NS }

@@ -147,8 +147,8 @@ impl Location<'_> {
         Ok(true)
     }
 
-    /// Stores a checkpoint of this length; it is on disk when this returns. If the peer already has it,
-    /// `give` is not called.
+    /// Stores a checkpoint of this length; it is on disk when this returns. If the peer already has it, `send_pieces`
+    /// is not called.
     pub fn write(
         &mut self,
         subtask: SubtaskId,
@@ -174,8 +174,8 @@ impl Location<'_> {
     }
 }
 
-/// Offers a file by this request, and sends its pieces if the peer lacks it. [`LineError::Refused`] leaves the
-/// connection usable, unless it comes from `give`.
+/// Offers a file by this request, and sends its pieces if the peer lacks it. A refusal leaves the connection usable,
+/// unless it comes from `send_pieces`.
 pub(crate) fn upload(
     line: &mut Line<'_>,
     request: &FromData,

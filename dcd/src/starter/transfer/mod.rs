@@ -42,7 +42,7 @@ fn away(why: impl ToString) -> LineError {
     LineError::Ended(why.to_string())
 }
 
-/// The starter's side of a connection.
+/// Wraps the starter's side of a data connection.
 pub(super) fn accepted(socket: UnixStream) -> Result<Conn, LineError> {
     over(socket, DIALLERS, [FROM_PEER, FROM_DATA])
 }
@@ -79,7 +79,7 @@ pub(crate) fn open(job_dir: &JobDir, opening: Opening) -> Result<Conn, LineError
     dialled(socket)
 }
 
-/// The starter's side: serves in a thread of its own until the connection ends.
+/// Serves a data connection in a new thread of the starter, until the connection ends.
 pub(crate) fn serve(socket: UnixStream, dir: &Path) {
     let dir = dir.to_owned();
     // If no thread can be started the connection closes, and the client retries.

@@ -1,5 +1,5 @@
-//! Runs the command of `dcrun --overlap`. What it leaves running is killed when it ends, and all of it when the
-//! visitor is gone.
+//! Runs the command of `dcrun --overlap`. Its leftover processes are killed when it ends, and all its processes when
+//! the client is gone.
 
 use super::helper::Member;
 use dc_data::line::{Line, LineError};
@@ -41,21 +41,21 @@ pub(super) fn run(line: &mut Line<'_>, argv: &[Vec<u8>], ranks: &[Member]) -> Re
     ended.map(ToData::Exited)
 }
 
-/// Returns the process, and a pipe that is closed at its end.
+/// Starts the command; returns the process, and a pipe that is closed when it exits.
 fn start(mut command: Command) -> io::Result<(Child, OwnedFd)> {
     become_subreaper()?;
     let (end, held) = io::pipe()?;
     let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
     let pid = Pid::from_raw(child.id().cast_signed());
     std::thread::Builder::new().spawn(move || {
-        // It is not reaped here, so that its group's number stays valid for signals.
+        // The child is not reaped here, so that its process group ID stays valid for signals.
         while waitid(Id::Pid(pid), WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT) == Err(nix::Error::EINTR) {}
         drop(held);
     })?;
     Ok((child, end.into()))
 }
 
-/// Carries the streams until the command has ended and the visitor has written its output; returns its status.
+/// Relays the streams until the command has ended and the client has written its output; returns the exit status.
 fn follow(line: &mut Line<'_>, mut child: Child, mut end: Source) -> Result<u8, LineError> {
     let mut stdin = Sink::new(child.stdin.take().map(Into::into));
     let mut stdout = Source(child.stdout.take().map(Into::into));
@@ -98,7 +98,7 @@ fn follow(line: &mut Line<'_>, mut child: Child, mut end: Source) -> Result<u8, 
                 it.code().or_else(|| it.signal().map(|signal| i32::from(exit::SIGNAL_BASE) + signal))
             });
             status = Some(code.map_or(exit::DC_ERROR, |code| code as u8));
-            // They may hold the output open.
+            // Leftover processes may hold the output open.
             let _ = kill_descendants(&[]);
         }
     }

@@ -11,7 +11,7 @@ use std::process::{Command, Output, Stdio};
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
-/// Time for one process; reading the debug information of a large program takes some seconds.
+/// Timeout for one process; reading the debug information of a large program takes some seconds.
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Variables of the job that are not meant for the debugger. With the last it would wait for downloads.
 const NOT_INHERITED: [&str; 5] =
@@ -28,12 +28,12 @@ pub(super) enum Debugger {
 #[derive(PartialEq, Eq, Debug)]
 pub(super) struct Thread {
     pub id: i32,
-    /// The innermost first.
+    /// The stack frames, innermost first.
     pub frames: Vec<String>,
 }
 
 impl Debugger {
-    /// Looks in the job's PATH. eu-stack is preferred, because it stops each thread for a much shorter time.
+    /// Finds a debugger in the job's PATH. eu-stack is preferred, because it stops each thread for a much shorter time.
     pub(super) fn find() -> Option<Self> {
         let path = std::env::var_os("PATH").unwrap_or_else(|| "/usr/bin:/bin".into());
         let find = |name| {
@@ -43,7 +43,7 @@ impl Debugger {
         find("eu-stack").map(Self::EuStack).or_else(|| find("gdb").map(Self::Gdb))
     }
 
-    /// At least one thread with frames, or the reason why there is none.
+    /// Takes a process's backtraces: at least one thread with frames, or the reason why there is none.
     pub(super) fn threads(&self, pid: Pid) -> Result<Vec<Thread>, String> {
         let (Self::EuStack(program) | Self::Gdb(program)) = self;
         let mut command = Command::new(program);
@@ -69,7 +69,7 @@ impl Debugger {
         }
         let said = String::from_utf8_lossy(&output.stderr);
         let why = said.lines().find(|line| line.contains("not permitted")).or(said.lines().next());
-        // Without the process's number, equal errors are grouped.
+        // The pid is removed, so that equal errors can be grouped.
         let why = why.map(|why| why.replace(&pid.to_string(), "PID"));
         Err(why.unwrap_or_else(|| format!("{} has printed no frames ({})", program.display(), output.status)))
     }

@@ -1,4 +1,4 @@
-//! The process that serves one visit. Its standard input is the connection.
+//! The helper process that serves one exec session. Its standard input is the connection.
 
 use super::{command, stacks};
 use crate::starter::items;
@@ -36,7 +36,7 @@ pub(crate) fn main(mut words: impl Iterator<Item = OsString>) -> ExitCode {
     // Subtasks of a gang may share a process.
     let mut seen = HashSet::new();
     let ranks: Vec<Member> = words.filter_map(member).filter(|member| seen.insert(member.pid)).collect();
-    // The visitor notices an error by the end of the connection.
+    // The client notices an error by the end of the connection.
     ExitCode::from(serve(has_cores, &ranks).map_or(exit::DC_ERROR, |()| exit::OK))
 }
 
@@ -54,7 +54,7 @@ fn serve(has_cores: bool, ranks: &[Member]) -> Result<(), LineError> {
         _ => ToData::No("no rank of the job runs there at the moment".to_owned()),
     };
     line.say(&last)?;
-    // The visitor closes the connection when it has all.
+    // The client closes the connection when it has received everything.
     while line.hear::<FromData>(u64::MAX).is_ok() {}
     Ok(())
 }

@@ -1,9 +1,9 @@
-//! Visits to a running job: `dcctl stacks` and `dcrun --overlap`. For each the starter launches a helper process
-//! and gives it the connection. As the starter's child the helper has the job's user and limits, ends with the job,
+//! Exec sessions in a running job: `dcctl stacks` and `dcrun --overlap`. For each the starter launches a helper process
+//! and passes it the connection. As the starter's child the helper has the job's user and limits, ends with the job,
 //! and may attach to the ranks where Yama restricts ptrace (`host/src/launch/child.rs`).
 //!
-//! On a node dcd brings the connection. On one machine the starter listens at an abstract socket named after the
-//! job, which leaves no file behind.
+//! On a cluster node dcd supplies the connection. On a single machine the starter listens on an abstract socket named
+//! after the job, which leaves no file behind.
 
 mod command;
 mod debugger;
@@ -28,11 +28,11 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
 
-/// The argument that makes the starter's program act as the helper.
+/// The argument that makes the starter's program act as the helper of an exec session.
 pub(super) const WORD: &str = "visit";
-/// Why a visit's connection has ended early.
+/// The reason given when an exec session's connection ends early.
 pub const ENDED: &str = "the job has ended there";
-/// The beginnings of those variables of a rank that also hold for all ranks of a node together.
+/// Prefixes of the rank variables that also apply to all ranks of a node together.
 const COMMON: [&str; 6] =
     ["DC_NODELIST=", "DC_NNODES=", "DC_CPUS=", "DC_GRES_", "CUDA_VISIBLE", "ROCR_VISIBLE"];
 
@@ -48,7 +48,7 @@ impl Visits {
         self.listener.as_ref().map(AsFd::as_fd)
     }
 
-    /// A child that is no rank has ended.
+    /// Releases the cgroup of a child that has ended, if it was a helper.
     pub(super) fn forget(&mut self, pid: Pid) {
         self.groups.remove(&pid);
     }
@@ -65,13 +65,13 @@ fn address(job: JobUuid) -> io::Result<SocketAddr> {
 /// Whether dcrun runs this job on this machine.
 #[must_use]
 pub fn is_here(job: JobUuid) -> bool {
-    // A connection would start a helper.
+    // Reads the socket table, because connecting would start a helper.
     let sockets = std::fs::read("/proc/net/unix").unwrap_or_default();
     String::from_utf8_lossy(&sockets).contains(&format!("@{}", socket_name(job)))
 }
 
-/// Connects to the starter of such a job; `None` if there is none. Root may look at any
-/// job, but runs commands only beside its own.
+/// Connects to the starter of a job on this machine; `None` if there is none. Root may inspect any job, but runs
+/// commands only in its own.
 ///
 /// # Errors
 /// When the job belongs to another user, or the connection fails.
@@ -88,7 +88,7 @@ pub fn connect(job: JobUuid, runs_command: bool) -> io::Result<Option<Conn>> {
 }
 
 impl Starter {
-    /// The job runs all the same if this fails.
+    /// Listens for exec sessions. The job runs even if that fails.
     pub(super) fn listen_for_visits(&mut self, job: JobUuid) {
         if !self.is_serving() {
             let listener = address(job).and_then(|address| UnixListener::bind_addr(&address)).ok();
@@ -133,7 +133,8 @@ impl Starter {
         Some(all)
     }
 
-    /// Those of MPI_Comm_spawn count for the rank whose cores they use.
+    /// The running processes with their rank and subtask. Those of MPI_Comm_spawn count for the rank whose cores they
+    /// use.
     fn running_processes(&self) -> BTreeSet<(Rank, SubtaskId, Pid)> {
         let mut running = BTreeSet::new();
         for key in self.table.keys() {
@@ -159,7 +160,7 @@ impl Starter {
         let mut own = all.as_ref().map(|all| job.env.own(all, 0, None)).transpose()?.unwrap_or_default();
         own.retain(|variable| COMMON.iter().any(|name| variable.to_bytes().starts_with(name.as_bytes())));
         let confined = self.confinement.as_mut().zip(all.as_ref());
-        // Like a rank it runs without a group if none can be made.
+        // Like a rank, the helper runs without a cgroup if none can be created.
         let group = confined.and_then(|(it, all)| it.group_beside(all, running.len().max(1) as u64).ok());
         let (null, unbound) = (File::options().write(true).open("/dev/null")?, CpuSet::new());
         let launched = self.launcher.launch(&Plan {

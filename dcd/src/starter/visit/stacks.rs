@@ -15,7 +15,8 @@ use std::time::Duration;
 
 /// Debuggers that run at the same time, unless there are fewer cores.
 const DEBUGGERS_MAX: usize = 8;
-/// A process in an uninterruptible wait at so many looks is not attached: the debugger would hang with it.
+/// A process found in an uninterruptible wait this many times in a row is not attached: the debugger would hang with
+/// it.
 const LOOKS: usize = 10;
 const LOOK: Duration = Duration::from_millis(20);
 
@@ -26,7 +27,7 @@ pub(super) fn send(line: &mut Line<'_>, ranks: &[Member]) -> Result<ToData, Line
     };
     let (members, next) = (with_descendants(ranks), AtomicUsize::new(0));
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    // If the visitor leaves, debuggers that have begun finish: a killed one may leave its process stopped.
+    // If the client disconnects, running debuggers may finish: a killed one could leave its process stopped.
     std::thread::scope(|scope| {
         let (sender, received) = channel();
         for sender in std::iter::repeat_n(sender, cores.min(DEBUGGERS_MAX)) {
@@ -78,7 +79,7 @@ fn is_stuck(pid: Pid) -> bool {
     })
 }
 
-/// One for each different stack of the process; none if it has ended.
+/// Returns one backtrace for each distinct stack of the process; none if it has ended.
 fn backtraces(debugger: &Debugger, Member { rank, subtask, pid }: Member) -> Vec<Backtrace> {
     let Ok(name) = std::fs::read(format!("/proc/{pid}/comm")) else { return Vec::new() };
     let program = String::from_utf8_lossy(&name).trim_end().to_owned();
@@ -103,7 +104,7 @@ fn backtraces(debugger: &Debugger, Member { rank, subtask, pid }: Member) -> Vec
     stacks.into_iter().map(backtrace).collect()
 }
 
-/// Replaces the debugger's words for a refused attach by the reason.
+/// Replaces the debugger's message about a refused attach by its cause.
 fn explained(pid: Pid, error: String) -> String {
     if !error.contains("not permitted") {
         return error;
