@@ -1,4 +1,4 @@
-//! Embeds the files of `static/`: writes their table for `src/assets.rs`.
+//! Embeds the files of `static/` by generating their table for `src/assets.rs`.
 
 use std::fmt::Write;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! Gives a file to a job's nodes before the job is submitted. The job's record names it by its content.
+//! Sends a file to a job's nodes before the job is submitted. The job's record identifies the file by its content.
 
 use crate::nodes::Reach;
 use dc_data::push::{BroadcastError, Content, broadcast, content};
@@ -7,16 +7,16 @@ use dc_model::cluster::{NodeRow, NodeState, NodeWants};
 use dc_spool::files::{FileError, Op};
 use std::path::Path;
 
-/// The hash by which a job's record names the file.
+/// Returns the content hash by which a job's record identifies the file.
 pub fn hash(path: &Path) -> Result<[u8; 32], FileError> {
     Ok(content(path)?.hash)
 }
 
-/// Sends a file with this hash to the nodes that a job with these wants may run on. Gives those that did not take it,
-/// and why: they fetch it from the others when the job comes to them.
+/// Sends the file to the nodes that the node request allows. Returns the nodes that did not take it, with the reason:
+/// they fetch it from the others when the job starts there.
 ///
 /// # Errors
-/// When the file cannot be read, or no node takes it.
+/// Fails if the file cannot be read, or no node takes it.
 pub fn send(
     path: &Path,
     hash: [u8; 32],

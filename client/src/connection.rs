@@ -1,4 +1,4 @@
-//! A connection to the scheduler: dialled and authenticated first, then non-blocking messages both ways.
+//! A connection to the scheduler: blocking connect and authentication, then non-blocking messages in both directions.
 
 use crate::leader::{self, Lookout};
 use crate::{ClusterError, Interrupt, Target};
@@ -12,34 +12,35 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The time between two looks at the search for a new leader.
+/// The interval at which the search for a new leader is checked.
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
-/// An established connection.
+/// An established, authenticated connection to the scheduler.
 pub struct Connection {
     conn: Conn,
     at: Place,
     place: String,
-    /// The allocation whose nodes are asked for.
+    /// The allocation to which node queries are limited.
     pub(super) allocation: Option<u64>,
-    /// See [`Target::own_job`].
+    /// See [`SchedulerTarget::own_job`].
     pub(super) own_job: Option<(u64, Option<u32>)>,
-    /// Set if it is dialled again after a loss: another scheduler may take over, or an outage is waited out.
+    /// Where to reconnect after a loss. Set if another scheduler may take over, or if outages are waited out.
     pub(super) redials: Option<Arc<Target>>,
-    /// Whether it has asked to follow a job, which a new connection would not do.
+    /// Whether this connection is subscribed to a job. A new connection would not be.
     pub(super) is_following: bool,
-    /// Since when an answer is awaited, and nothing has come.
+    /// Since when an answer has been awaited without any message arriving.
     awaited: Option<Instant>,
     lookout: Option<Lookout>,
     last_request: u64,
-    /// Messages that came while an answer was waited for.
+    /// Messages that arrived while an answer was awaited.
     pub(super) early: Vec<ToClient>,
-    /// A loss that came together with an answer. The session reports a goodbye only once, so it is kept for the next turn.
+    /// A connection loss that arrived together with an answer. The session reports a goodbye only once, so it is kept
+    /// for the next call of `pump`.
     pub(super) early_loss: Option<ClusterError>,
 }
 
 impl Connection {
-    /// Connects, and waits until the scheduler is authenticated and has greeted. With several schedulers it waits up to
+    /// Connects, and waits until the scheduler is authenticated and has greeted. With several schedulers, waits up to
     /// [`dc_leader::PATIENCE`] for one to lead.
     pub fn dial(target: &Target) -> Result<Self, ClusterError> {
         Self::dial_unless(target, &())
@@ -80,13 +81,14 @@ impl Connection {
         }
     }
 
-    /// Continues on a new connection to the leader.
+    /// Replaces this connection with a new one to the leader.
     pub(super) fn redial(&mut self, target: &Target, signals: &impl Interrupt) -> Result<(), ClusterError> {
         *self = Self { last_request: self.last_request, ..Self::dial_unless(target, signals)? };
         Ok(())
     }
 
-    /// Notes that an answer is due. If nothing comes and another scheduler leads, [`Connection::turn`] fails.
+    /// Records that an answer is due. If nothing arrives and another scheduler leads, [`SchedulerConnection::pump`]
+    /// fails.
     pub(super) fn await_answer(&mut self) {
         if self.redials.as_ref().is_some_and(|target| target.has_several()) {
             self.awaited.get_or_insert_with(Instant::now);
@@ -97,7 +99,7 @@ impl Connection {
         (self.awaited, self.lookout) = (None, None);
     }
 
-    /// The longest time until the next [`Connection::turn`].
+    /// The longest time that may pass until the next [`SchedulerConnection::pump`].
     pub(super) fn timeout(&self) -> Duration {
         let left = |since: Instant| SILENCE.saturating_sub(since.elapsed()).max(LOOK_AGAIN);
         self.awaited.map_or(Duration::MAX, left).min(Duration::from_secs(1))
@@ -115,7 +117,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Rises with each start of a scheduler, and each change of the leader.
+    /// The scheduler's epoch, which increases with each scheduler start and each change of leader.
     pub(super) fn epoch(&mut self) -> u32 {
         self.conn.session().their_epoch()
     }
@@ -127,24 +129,24 @@ impl Connection {
         if self.conn.want_write() { read | PollFlags::POLLOUT } else { read }
     }
 
-    /// The scheduler's address, for people.
+    /// The scheduler's address, formatted for messages.
     #[must_use]
     pub fn place(&self) -> &str {
         &self.place
     }
 
-    /// The newest version of messages that the scheduler reads.
+    /// The newest protocol version that the scheduler understands.
     pub fn version(&mut self) -> u16 {
         self.conn.session().theirs().map_or(0, |versions| versions.newest)
     }
 
-    /// Refuses a scheduler without batch scripts, queues and books.
+    /// Fails if the scheduler is too old to have batch scripts, queues and accounting.
     pub fn check_release(&mut self) -> Result<(), ClusterError> {
         let is_recent = self.version() >= ALLOCATIONS_SINCE;
         if is_recent { Ok(()) } else { Err(ClusterError::TooOld { place: self.place.clone() }) }
     }
 
-    /// Refuses a scheduler that would ignore a job's [`dc_model::cluster::PolicyWants`].
+    /// Fails if the scheduler is so old that it would ignore a job's [`dc_model::cluster::PolicyRequest`].
     pub fn check_policy(&mut self, is_wanted: bool) -> Result<(), ClusterError> {
         let is_ignored = is_wanted && self.version() < dc_model::VERSION_6;
         if is_ignored { Err(ClusterError::NoPolicy { place: self.place.clone() }) } else { Ok(()) }
@@ -155,13 +157,13 @@ impl Connection {
         self.last_request
     }
 
-    /// Whether it is a Unix socket of this host.
+    /// Whether the connection uses a Unix socket of this host.
     #[must_use]
     pub fn is_local(&self) -> bool {
         self.at.tcp().is_none()
     }
 
-    /// Queues a message.
+    /// Queues a message for sending.
     pub fn send(&mut self, message: &FromClient) -> Result<(), ClusterError> {
         let body = message
             .checked_body()
@@ -170,10 +172,10 @@ impl Connection {
         sent.map_err(|source| ClusterError::Send { place: self.place.clone(), source })
     }
 
-    /// Sends and receives as much as possible without blocking; appends what came.
+    /// Sends and receives as much as possible without blocking, and appends received messages to `messages`.
     ///
     /// # Errors
-    /// When nothing more will come; earlier messages are in `messages`.
+    /// Fails when the connection has ended. Messages received before that are in `messages`.
     pub fn turn(&mut self, messages: &mut Vec<ToClient>) -> Result<(), ClusterError> {
         messages.append(&mut self.early);
         self.early_loss.take().map_or(Ok(()), Err)?;
@@ -212,7 +214,7 @@ impl Connection {
         }
     }
 
-    /// Says goodbye, and sends queued messages as far as possible.
+    /// Closes the session, and sends queued messages as far as possible without blocking.
     pub fn close(mut self) {
         self.conn.session().close("");
         let now_ns = now_ns();

@@ -1,4 +1,4 @@
-//! Jobs in detail, and the facts of the site.
+//! Queries for job details, node cores and the cluster's setup.
 
 use crate::{ClusterError, Connection};
 use dc_model::cluster::cores::NodeCores;
@@ -14,7 +14,7 @@ impl Connection {
         self.ask(|request| FromClient::Inquire { request, inquiry }, &())
     }
 
-    /// The selected jobs, by their numbers.
+    /// Fetches the details of the selected jobs, ordered by job number.
     pub fn details(&mut self, mut selection: Selection) -> Result<Vec<Detail>, ClusterError> {
         let mut all = Vec::new();
         loop {
@@ -37,7 +37,7 @@ impl Connection {
         }
     }
 
-    /// The site, as this user sees it.
+    /// Fetches the cluster's setup, as this user sees it.
     pub fn setup(&mut self, uid: u32) -> Result<Setup, ClusterError> {
         match self.inquire(Inquiry::Setup { uid })? {
             ToClient::Setup { setup, .. } => Ok(setup),

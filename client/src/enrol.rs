@@ -1,6 +1,6 @@
-//! This user's key, by which nodes and schedulers on other hosts know the user. A scheduler of this host
-//! records it, because the kernel tells whose process asks; on a login host the submit host's service has it
-//! recorded, and in a job the node's. So the user need not do anything.
+//! Enrols this user's key, by which nodes and schedulers on other hosts identify the user. A scheduler on this host
+//! records the key directly, because the operating system reports whose process asks. On a login host the enrolment
+//! proxy has it recorded, and inside a job the node's dcd. The user need not do anything.
 
 use crate::{ClusterError, Connection, Target};
 use dc_config::Place;
@@ -11,12 +11,11 @@ use dc_link::{
 use dc_model::cluster::{Enrol, FromClient, NodeRow, ToClient};
 use nix::unistd::{User, geteuid};
 
-/// Records the user's key before nodes are asked for anything, if one of them is on another host or has a TLS
-/// port, and this process reaches the scheduler by its Unix socket. Does nothing if the key is recorded
-/// already.
+/// Enrols the user's key before any request to nodes, if one of them is on another host or has a TLS port, and this
+/// process reaches the scheduler by its Unix socket. Does nothing if the key is already enrolled.
 ///
 /// # Errors
-/// One line, when there is no key and none can be made or recorded.
+/// Fails if there is no key and none can be created or enrolled.
 pub fn enrol_for(
     nodes: &[NodeRow],
     connection: &mut Connection,
@@ -27,17 +26,17 @@ pub fn enrol_for(
     if connection.is_local() && nodes.iter().any(wants_key) { enrol(connection, target) } else { Ok(()) }
 }
 
-/// On the leader's host, gets a key for a user who has none, so that the next leader can be reached too.
+/// On the leader's host, enrols a user who has no key, so that the next leader can be reached too.
 pub(super) fn for_other_leaders(connection: &mut Connection, target: &Target) {
     let has_key = || target.key.exists() && target.peers.exists();
     let has_addresses = target.places.iter().any(|place| place.tcp().is_some());
     if connection.is_local() && has_addresses && target.key_of_job.is_none() && !has_key() {
-        // This leader needs no key; a command that does need one tells why there is none.
+        // Ignore errors: this leader needs no key, and a command that does need one reports why it is missing.
         let _ = enrol(connection, target);
     }
 }
 
-/// The key and the peers file for TLS. Where one is missing, the submit host's service is asked.
+/// Loads the key and the peers file for TLS. If one is missing, enrols through the enrolment proxy.
 pub(super) fn files(target: &Target) -> Result<(KeyPair, PeersFile), ClusterError> {
     let read = || Ok::<_, ClusterError>((KeyPair::read(&target.key)?, PeersFile::open(&target.peers)?));
     let missing = match read() {
@@ -73,7 +72,7 @@ fn enrol(connection: &mut Connection, target: &Target) -> Result<(), ClusterErro
     let asked =
         |request| Enrol { request, user: String::new(), knows, public, signature, job: target.key_of_job };
     match connection.ask(|request| FromClient::Enrol(Box::new(asked(request))), &())? {
-        // The peers file is for a host without the scheduler; another cluster's is left as it is.
+        // The peers file belongs to another cluster: leave it unchanged. Only hosts without the scheduler need one.
         ToClient::Enrolled { cluster, .. } if knows != [0; 16] && knows != cluster => Ok(()),
         ToClient::Enrolled { cluster, scheduler, .. } => {
             know_scheduler(&target.peers, ClusterId(cluster), Fingerprint(scheduler)).map_err(failed)

@@ -1,15 +1,15 @@
-//! The environment that all ranks share: dcrun's own, without the variables by which an outer job describes
-//! its ranks. This file has the only list of those.
+//! The environment that all ranks share: dcrun's own, without the variables that describe the ranks of an outer job.
+//! This file has the only list of those variables.
 
 use dc_model::job::OPENMP;
 use dc_model::slurm::OWN_JOB;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 
-/// Names, and prefixes of names (with a `*`), that describe a rank of an outer job or its bootstrap. An inner
-/// MPI that finds them takes itself for that rank.
+/// Variables that describe a rank of an outer job or its bootstrap; `*` marks a prefix. An inner MPI that found them
+/// would take itself for that rank.
 const STRIPPED: &[&str] = &[
-    // Slurm: the task and the step; not the job.
+    // Slurm: the task and the step, but not the job.
     "SLURM_PROCID",
     "SLURM_LOCALID",
     "SLURM_NODEID",
@@ -119,9 +119,9 @@ const STRIPPED: &[&str] = &[
     "DC_MERGE_BYTES",
 ];
 
-/// Settings that a launcher makes for its ranks, under names that a user may set too: removed only if the
-/// variable that is named first shows that this is a rank of that launcher. An Open MPI that finds them looks
-/// for a daemon that is not its own, and gives up.
+/// Settings that a launcher makes for its ranks, under names that a user may also set. They are removed only if the
+/// first variable of the pair shows that this is a rank of that launcher. An Open MPI that finds them looks for a
+/// foreign daemon and fails.
 const STRIPPED_IN_RANK: &[(&str, &[&str])] = &[
     (
         "OMPI_COMM_WORLD_RANK",
@@ -147,7 +147,8 @@ const STRIPPED_IN_RANK: &[(&str, &[&str])] = &[
     ("FLUX_TASK_RANK", &["OMPI_MCA_pmix", "OMPI_MCA_schizo"]),
 ];
 
-/// These describe a script's job. Its steps and the ranks of its dcruns keep them; a script that it submits does not.
+/// Variables that describe a script's job. Its steps and the ranks of its dcruns inherit them; a script that it submits
+/// does not.
 const OF_SCRIPT: &[&str] = &[
     "DC_ARRAY_*",
     "DC_JOB_NODELIST",
@@ -174,28 +175,28 @@ const OF_SCRIPT: &[&str] = &[
     "SLURM_TRES_*",
 ];
 
-/// Exceptions from [`STRIPPED`]: settings that a user makes.
+/// Exceptions from [`OUTER_RANK_VARIABLES`]: settings that a user makes.
 const KEPT: &[&str] = &["PMIX_MCA_*"];
 
 /// The environment for the ranks of a new job.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Environment {
-    /// The variables, in their order.
+    /// The variables, in their original order.
     pub vars: Vec<(OsString, OsString)>,
-    /// The OpenMP variable that the user has set, so that dc sets none.
+    /// An OpenMP variable that the user has set. If there is one, dc sets none.
     pub openmp: Option<&'static str>,
-    /// The names of what was left out.
+    /// The names of the removed variables.
     pub stripped: Vec<String>,
 }
 
-/// Removes the variables by which an outer job describes its rank.
+/// Removes the variables that describe the rank of an outer job.
 #[must_use]
 pub fn strip(vars: impl IntoIterator<Item = (OsString, OsString)>) -> Environment {
     let mut vars: Vec<_> = vars.into_iter().collect();
     let has = |name: &str, vars: &[(OsString, OsString)]| vars.iter().any(|(n, _)| n == name);
     let is_in_script = has(OWN_JOB, &vars) && has("SLURM_PROCID", &vars) && !has("DC_COMPAT_ENV", &vars);
     let is_in_rank = has("DC_RANK", &vars) && has("DC_CPUS", &vars) && !is_in_script;
-    // If all three are set, they come from an outer dcrun.
+    // If all three OpenMP variables are set, they come from an outer dcrun.
     if is_in_rank && OPENMP.iter().all(|name| has(name, &vars)) {
         vars.retain(|(name, _)| !OPENMP.iter().any(|own| name == own));
     }
@@ -221,7 +222,7 @@ pub fn is_of_script(name: &OsStr) -> bool {
 
 fn is_any(name: &OsStr, table: &[&str]) -> bool {
     let name = name.as_bytes();
-    // Most names share no first letter with the table: look no further for those.
+    // Fast path: most names start with a letter that no table entry starts with.
     if !matches!(name.first(), Some(b'A' | b'D' | b'F' | b'H' | b'I' | b'J' | b'M' | b'O' | b'P' | b'S')) {
         return false;
     }

@@ -51,7 +51,8 @@ fn openmp_of_an_outer_rank_is_not_the_users() {
     assert_eq!(strip(vars).openmp, Some(all[1]));
 }
 
-/// What launchers and batch systems give to their ranks and scripts, each variable with what becomes of it.
+/// Recorded environments of launchers and batch systems. Each variable is marked `+` if it stays and `-` if it is
+/// removed.
 const RECORDED: &[(&str, &str)] = &[
     ("flux", include_str!("../tests/environments/flux.env")),
     ("mpich", include_str!("../tests/environments/mpich.env")),

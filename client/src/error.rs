@@ -1,4 +1,4 @@
-//! Why a scheduler cannot be asked, or refuses a request: one line each, with what to do about it.
+//! Errors of requests to a scheduler. Each message is one line, and says what to do about it.
 
 use dc_config::{BadPlace, ConfigError};
 use dc_link::{GuardError, KeyError, LinkError, LocalError, PeersError, SendError};
@@ -7,18 +7,18 @@ use dc_model::{exit, size};
 use std::io;
 use thiserror::Error;
 
-/// Why there is no answer, or a refusal.
+/// Why a request to the scheduler got no answer, or was refused.
 #[derive(Debug, Error)]
 pub enum ClusterError {
-    /// An invalid address.
+    /// An invalid scheduler address.
     #[error("{what} {}: {why}", given.escape_debug())]
     Address {
         what: &'static str,
         given: String,
-        /// What is wrong with it.
+        /// Why the address is invalid.
         why: BadPlace,
     },
-    /// An invalid number of an allocation.
+    /// `DC_ALLOCATION` is not a job number.
     #[error("DC_ALLOCATION={}: not a batch job's number; unset it to use the whole cluster", given.escape_debug())]
     Allocation { given: String },
     #[error(transparent)]
@@ -33,16 +33,16 @@ pub enum ClusterError {
         #[from]
         source: PeersError,
     },
-    /// This user's key cannot be made, or recorded.
+    /// This user's key cannot be created or enrolled.
     #[error("this user has no key, which nodes on other hosts require: {0}")]
     Enrol(String),
-    /// The socket of a scheduler of this host.
+    /// The Unix socket of a scheduler on this host cannot be used.
     #[error("the scheduler: {0}")]
     Local(#[from] LocalError),
-    /// A host that is not known, or does not answer.
+    /// The scheduler's host is unknown or unreachable.
     #[error("the scheduler at {place}: {source}")]
     Dial { place: String, source: io::Error },
-    /// The connection to the scheduler fails.
+    /// The connection to the scheduler failed.
     #[error("the scheduler at {place}: {source}")]
     Link { place: String, source: LinkError },
     /// The scheduler ended the connection on purpose.
@@ -51,13 +51,14 @@ pub enum ClusterError {
     /// The scheduler did not answer in time.
     #[error("the scheduler at {place} does not answer")]
     Silent { place: String },
-    /// None of several schedulers has greeted; with the most telling reason.
+    /// None of several schedulers answered as the leader. `why` is the most informative failure.
     #[error("no scheduler leads, after {} s: {why}", dc_leader::PATIENCE.as_secs())]
     NoLeader { why: String },
-    /// The scheduler of this host does not lead, as its text says, and this side cannot use TLS.
+    /// The scheduler on this host is not the leader, as `here` says, and this client cannot use TLS to reach the
+    /// others.
     #[error("{here}; other hosts cannot be asked: {source}")]
     LeadsElsewhere { here: String, source: Box<ClusterError> },
-    /// A request was sent and not answered, and it is not repeated.
+    /// A request was sent but not answered, and is not safe to repeat.
     #[error("{0}; the outcome is unknown: check whether the request took effect before repeating it")]
     Unknown(Box<ClusterError>),
     #[error("the scheduler at {place} is of a release without dcbatch: it must be upgraded first")]
@@ -68,26 +69,26 @@ pub enum ClusterError {
     NoPolicy { place: String },
     #[error("the scheduler at {place} must be upgraded for this form of --dependency")]
     NoDependency { place: String },
-    /// A message that cannot be sent.
+    /// A message could not be sent.
     #[error("cannot send the request to the scheduler at {place}: {source}")]
     Send { place: String, source: SendError },
-    /// A request with something that no scheduler accepts.
+    /// A request contains a value that no scheduler accepts.
     #[error(
         "not sent to the scheduler at {place}: the request {source}; give shorter names and texts, or fewer of them"
     )]
     Unsendable {
         place: String,
-        /// What is wrong with it.
+        /// Why the request is invalid.
         source: DecodeError,
     },
     /// An invalid message from the scheduler.
     #[error("the scheduler at {place} sent a message that {source}")]
     Foreign {
         place: String,
-        /// What is wrong with it.
+        /// Why the message could not be decoded.
         source: DecodeError,
     },
-    /// The scheduler refuses the request.
+    /// The scheduler refused the request.
     #[error("{text}")]
     Refused { status: u8, text: String },
     /// The hosts of `--hostfile` cannot be used.
@@ -103,7 +104,7 @@ pub enum ClusterError {
     /// The scheduler's records of the job contradict each other.
     #[error("the scheduler at {place} sent an inconsistent job history, at decision {seq}")]
     Contradiction { place: String, seq: u64 },
-    /// A signal came before the job was sent.
+    /// A signal arrived before the job was sent.
     #[error("signal {0}: the job was not submitted")]
     Signal(u8),
     #[error(
@@ -147,7 +148,7 @@ impl ClusterError {
         matches!(self, Self::Local(LocalError::Nobody(_)))
     }
 
-    /// Whether the scheduler has accepted the connection, and has not answered in time.
+    /// Whether the scheduler accepted the connection but did not answer in time.
     #[must_use]
     pub fn is_silence(&self) -> bool {
         match self {
@@ -159,7 +160,7 @@ impl ClusterError {
         }
     }
 
-    /// Whether this side has no key, or no peers file.
+    /// Whether this client lacks its key or its peers file.
     pub(super) fn is_without_files(&self) -> bool {
         match self {
             Self::Key { source } => no_key(source),

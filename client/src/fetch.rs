@@ -1,5 +1,4 @@
-//! Copies a job's results into a directory of this host: from the nodes that made them, or else from the nodes that
-//! keep copies.
+//! Copies a job's results into a directory on this host, from the nodes that made them or from nodes that hold copies.
 
 use crate::nodes::Reach;
 use dc_data::client::NodeAt;
@@ -12,12 +11,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// How long a node that does not answer is tried, before checking whether it is lost.
+/// How long an unresponsive node is tried before checking whether it is lost.
 const ROUND: Duration = Duration::from_secs(1);
-/// How long a result is asked for that no node gives, although none is lost.
+/// How long to keep asking for a result that no node delivers, although no node is lost.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The nodes as last reported by the scheduler. Clones are the same list, so it can change during a fetch.
+/// The nodes as last reported by the scheduler. Clones share the list, so it can be updated during a fetch.
 #[derive(Clone, Default, Debug)]
 pub struct NodeList(Arc<Mutex<BTreeMap<u32, NodeRow>>>);
 
@@ -33,19 +32,19 @@ impl NodeList {
     }
 }
 
-/// A committed result.
+/// A committed result, and where it was made.
 #[derive(Clone, Copy, Debug)]
 pub struct Located {
     pub subtask: SubtaskId,
     pub attempt: Attempt,
     pub meta: ResultMeta,
-    /// The node that made it, where that is known.
+    /// The node that made the result, if known.
     pub node: Option<u32>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum FetchError {
-    /// These results have to be computed again, for this reason. The others that were fetched stay.
+    /// These results must be computed again, for the given reason. Results already fetched are kept.
     Lost(Vec<SubtaskId>, String),
     Failed(String),
 }
@@ -54,14 +53,14 @@ pub struct Fetch {
     pub job: JobUuid,
     pub reach: Arc<dyn Reach>,
     pub nodes: NodeList,
-    /// Results that no node would give were computed again once: another time does not help.
+    /// Whether undeliverable results were already recomputed once. A second time would not help.
     pub has_recomputed: bool,
 }
 
 /// A result that is still to be fetched.
 struct Missing {
     result: Located,
-    /// Nodes that may have it: the one that made it, where known, else all; the first one is asked next.
+    /// The nodes that may have the result: the one that made it if known, otherwise all. The first is asked next.
     at: Vec<u32>,
     why: String,
 }
@@ -78,7 +77,7 @@ impl Missing {
 }
 
 impl Fetch {
-    /// Copies these results into a job's directory, and verifies them. Blocks.
+    /// Copies these results into a job's directory, and verifies them. Blocks until done.
     pub fn results(
         &self,
         wanted: &[Located],
@@ -120,7 +119,7 @@ impl Fetch {
                 }
             }
             let is_overdue = began.elapsed() >= PATIENCE;
-            // At the first failure, and before a result is given up.
+            // Search for copies at the first failure, and again before abandoning a result.
             if !std::mem::replace(&mut has_searched, true)
                 || self.check_lost(&missing, is_overdue, false).is_err()
             {
@@ -165,7 +164,7 @@ impl Fetch {
         Ok(())
     }
 
-    /// The addresses of these nodes. If one has none, the reason is kept with its missing results.
+    /// Resolves the addresses of the nodes to ask. If a node has none, the reason is stored with its missing results.
     fn addresses(
         &self,
         nodes: &BTreeMap<u32, NodeRow>,
@@ -187,7 +186,7 @@ impl Fetch {
         found
     }
 
-    /// Results of lost nodes must be computed again at once; others when they are overdue, and only once.
+    /// Fails if results must be recomputed: at once for lost nodes, otherwise when overdue and only once.
     fn check_lost(
         &self,
         missing: &BTreeMap<SubtaskId, Missing>,

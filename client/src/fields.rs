@@ -1,4 +1,4 @@
-//! A job in JSON: the fields that `dcqueue --json` and dcweb have in common. Their names are API.
+//! The JSON fields of a job that `dcqueue --json` and dcweb share. Their names are a public interface.
 
 use crate::JobState;
 use dc_model::cluster::JobRow;

@@ -1,5 +1,5 @@
-//! The jobs that a user has run on this machine, oldest first, added up from the lines of a log. dcrun
-//! writes the log.
+//! The log of the jobs that a user has run on this machine. dcrun writes it; this module reads it into a list, oldest
+//! first.
 
 use crate::report::{Standing, State};
 use serde::{Deserialize, Serialize};
@@ -8,10 +8,10 @@ use std::ffi::OsString;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
-/// The log's name in the state directory.
+/// The job log's file name in the state directory.
 pub const NAME: &str = "jobs";
 
-/// The directory for dc's lasting files, if there is one.
+/// Returns the directory for dc's persistent files, if the environment defines one.
 #[must_use]
 pub fn state_directory(var: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
     // As the XDG specification says, relative paths are ignored.
@@ -21,7 +21,7 @@ pub fn state_directory(var: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf
     Some(state.join("dc"))
 }
 
-/// A path in the log: as text if it is valid text, else as bytes.
+/// A path in the job log: text if it is valid UTF-8, otherwise bytes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum PathText {
@@ -47,11 +47,11 @@ impl From<PathText> for PathBuf {
     }
 }
 
-/// A line of the log.
+/// A line of the job log.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
 pub enum Line {
-    /// A run of a job begins.
+    /// A run of a job has started.
     Began {
         uuid: String,
         unix_s: i64,
@@ -59,10 +59,10 @@ pub enum Line {
         spool: PathText,
         cwd: PathText,
         command: String,
-        /// The job's number, if a scheduler has its state.
+        /// The job's number, if a scheduler holds its state.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         id: Option<u64>,
-        /// The dcrun that follows such a job.
+        /// The pid of the dcrun that follows a scheduler's job.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         pid: Option<u32>,
     },
@@ -73,41 +73,40 @@ pub enum Line {
         done: u64,
         failed: u64,
         subtasks: u64,
-        /// Whether the scheduler keeps work to go on from.
+        /// Whether the scheduler has kept work from which the job can resume.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         is_kept: bool,
     },
 }
 
-/// A job of the log.
+/// A job as the job log describes it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Past {
     pub uuid: String,
-    /// When its last run began, in seconds since 1970.
+    /// When the job's last run started, in seconds since 1970.
     pub began_unix_s: i64,
-    /// When that run ended, if it logged that.
+    /// When the last run ended, if its end was logged.
     pub ended_unix_s: Option<i64>,
-    /// The host of that run.
+    /// The host of the last run.
     pub host: String,
-    /// Its directory, which may be gone.
+    /// The job's directory, which may no longer exist.
     pub spool: PathBuf,
     pub cwd: PathBuf,
     /// The job's command, quoted for a shell.
     pub command: String,
-    /// The job's state at the end of that run, or its current one.
+    /// The job's state at the end of the last run, or its current state.
     pub standing: Option<Standing>,
-    /// Whether its directory is there.
+    /// Whether the job's directory exists.
     pub has_files: bool,
-    /// Its number, if a scheduler has its state and its directory has no journal.
+    /// The job's number, if a scheduler holds its state and its directory has no journal.
     pub id: Option<u64>,
-    /// The dcrun that follows a scheduler's job.
+    /// The pid of the dcrun that follows a scheduler's job.
     pub pid: Option<u32>,
-    /// Whether that scheduler keeps work to go on from.
+    /// Whether the scheduler has kept work from which the job can resume.
     is_kept: bool,
 }
 
 impl Past {
-    /// Whether the job can be resumed.
     fn can_resume(&self) -> bool {
         let state = self.standing.map(|standing| standing.state);
         let has_work = if self.id.is_some() { self.is_kept } else { self.has_files };
@@ -115,7 +114,7 @@ impl Past {
     }
 }
 
-/// The jobs in these lines, by the beginning of their last run. Unknown lines are skipped: they come from an
+/// Parses the job log into jobs, ordered by the start of their last run. Unknown lines are skipped: they come from an
 /// older or newer dc, or from a torn write.
 #[must_use]
 pub fn add_up(lines: &str) -> Vec<Past> {

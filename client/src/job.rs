@@ -1,4 +1,4 @@
-//! Builds a job's record. Every command that makes a job does it here.
+//! Builds job records. Every command that creates a job uses this builder.
 
 use dc_model::job::{DomainIdentity, FileIdentity, JobOptions, JobRecord, RunInputs, Source, Subtasks};
 use dc_model::{JobUuid, Limits};
@@ -8,13 +8,13 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-/// A job of one subtask with an empty environment and default options, until its methods set others.
+/// Builds a job record. The default is one subtask, an empty environment and default options.
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct JobBuilder(JobRecord);
 
 impl JobBuilder {
-    /// `argv` begins with the kernel's own name; `cwd` is the ranks' absolute working directory.
+    /// Starts a record. `argv` starts with the kernel's own name; `cwd` is the ranks' absolute working directory.
     pub fn new(uuid: JobUuid, kernel: FileIdentity, argv: Vec<Vec<u8>>, cwd: PathBuf) -> Self {
         Self(JobRecord {
             uuid,
@@ -31,17 +31,18 @@ impl JobBuilder {
         })
     }
 
-    /// `None` keeps the kernel's name.
+    /// Sets the job's name. `None` keeps the kernel's name.
     pub fn name(self, name: Option<String>) -> Self {
         Self(JobRecord { name: name.unwrap_or(self.0.name), ..self.0 })
     }
 
-    /// What ranks run besides the kernel, such as an interpreter's script.
+    /// Sets the files that ranks run besides the kernel, such as an interpreter's script.
     pub fn programs(self, programs: Vec<FileIdentity>) -> Self {
         Self(JobRecord { programs, ..self.0 })
     }
 
-    /// The variables and limits that ranks start with. See [`crate::environment::strip`] for inherited variables.
+    /// Sets the variables and limits that ranks start with. See [`crate::environment::strip_outer_rank_variables`] for
+    /// inherited variables.
     pub fn process(self, vars: &[(OsString, OsString)], limits: Limits) -> Self {
         let env = vars.iter().map(|(name, value)| [name.as_bytes(), b"=", value.as_bytes()].concat());
         Self(JobRecord { env: env.collect(), limits: Some(limits), ..self.0 })
@@ -51,7 +52,7 @@ impl JobBuilder {
         Self(JobRecord { options, ..self.0 })
     }
 
-    /// The subtasks, and the domain that they were cut from.
+    /// Sets the subtasks, and the domain that they were cut from.
     pub fn work(self, subtasks: Subtasks, domain: Option<DomainIdentity>) -> Self {
         Self(JobRecord { subtasks, domain, ..self.0 })
     }
@@ -62,28 +63,28 @@ impl JobBuilder {
     }
 }
 
-/// A random identity for a new job.
+/// Generates a random uuid for a new job.
 pub fn new_uuid() -> io::Result<JobUuid> {
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes).map_err(io::Error::other)?;
     Ok(JobUuid(bytes))
 }
 
-/// The inputs of a run by this user, with this standard input.
+/// Returns the inputs of a run by this user, with this standard input.
 #[must_use]
 pub fn run_inputs(record: &JobRecord, stdin: Source) -> RunInputs {
-    // The lookup may be slow, and few jobs need it.
+    // Looking up the user's name may be slow, and few jobs need it.
     let user = if record.names_user(&stdin) { user_name(getuid()).into_bytes() } else { Vec::new() };
     RunInputs { user, stdin, ..RunInputs::default() }
 }
 
-/// A user's name, or number where it has none.
+/// Returns a user's name, or the uid as text if it has none.
 #[must_use]
 pub fn user_name(uid: Uid) -> String {
     User::from_uid(uid).ok().flatten().map_or_else(|| uid.to_string(), |user| user.name)
 }
 
-/// A job's name, made from its kernel's: characters that a name may not have become `_`.
+/// Derives a job's name from its kernel's file name. Invalid characters become `_`.
 #[must_use]
 pub fn job_name(kernel: &Path) -> String {
     let file = kernel.file_name().unwrap_or_default().to_string_lossy();

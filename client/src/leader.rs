@@ -11,13 +11,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// How much may be queued: a submission, and the messages beside it.
+/// The limit on queued outgoing bytes: one submission, plus room for other messages.
 const OUTBOX_BYTES_MAX: usize = SUBMIT_BYTES_MAX + (1 << 20);
-/// The pause before a scheduler that is down, or the service that vouches for this user, is asked again.
+/// The delay before retrying a scheduler or an enrolment proxy that is down.
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// Connects to the scheduler at one of these places, and waits for one that is down for `outage_wait`.
-/// `interrupted` gives a signal that ends the search.
+/// Connects to the scheduler at one of these addresses, waiting up to `outage_wait` if it is down. `interrupted`
+/// returns a signal that ends the search.
 pub(crate) fn find(
     target: &Target,
     places: &[Place],
@@ -98,7 +98,7 @@ fn keys(target: &Target) -> Result<impl Tls + use<>, ClusterError> {
     Ok(dc_leader::as_member(endpoint, peers.peers()))
 }
 
-/// A thread that dials the other addresses while a scheduler is silent, until it is dropped.
+/// A thread that tries the other scheduler addresses while one is silent. It stops when this handle is dropped.
 pub(crate) struct Lookout(Arc<Flags>);
 
 #[derive(Default)]
@@ -108,7 +108,8 @@ struct Flags {
 }
 
 impl Lookout {
-    /// Looks for a scheduler that is newer than the one of this epoch at `silent`; `None` without a thread.
+    /// Starts searching for a scheduler newer than the one of this epoch at `silent`. Returns `None` if the thread
+    /// cannot be spawned.
     pub fn start(target: Arc<Target>, silent: Place, epoch: u32) -> Option<Self> {
         let flags = Arc::new(Flags::default());
         let lookout = Self(Arc::clone(&flags));

@@ -1,14 +1,15 @@
-//! The client side of dc, for its commands and for other front ends. It returns values and errors, and never prints.
+//! The client library of dc, used by its commands and by dcweb. It returns values and errors, and never prints.
 //!
-//! | step | start at |
+//! | task | start at |
 //! |---|---|
-//! | find and dial the scheduler | [`Target::find`], [`Connection::dial`] |
+//! | find the scheduler and connect | [`SchedulerTarget::find`], [`SchedulerConnection::connect`] |
 //! | build a job | [`JobBuilder`] |
-//! | submit it | [`Submission`], and [`broadcast`] for files that its nodes need |
-//! | list and control | [`Connection::jobs`] and its neighbours; [`JobState`], [`SubtaskState`] |
-//! | follow it | [`follow::Follower`], whose records keep a [`replica::Replica`]; [`output`] for what ranks print |
-//! | fetch its results | [`fetch::Fetch`] |
-//! | report | [`report::Account`] |
+//! | submit it | [`PreparedSubmission`], and [`broadcast`] for files that its nodes need |
+//! | list and control jobs | [`SchedulerConnection::list_jobs`]; [`JobState`], [`SubtaskState`] |
+//! | follow a job | [`follow::JobSubscription`], whose records update a [`replica::JobReplica`] |
+//! | get what its ranks print | [`output`] |
+//! | fetch its results | [`fetch::ResultFetcher`] |
+//! | report on it | [`report::JobReportBuilder`] |
 
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 

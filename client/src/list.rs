@@ -1,4 +1,4 @@
-//! Lists of nodes, jobs, subtasks, the books and recurring jobs; and requests that control jobs.
+//! Requests that list nodes, jobs, subtasks, accounting entries and recurring jobs, and requests that control jobs.
 
 use crate::{ClusterError, Connection, Interrupt};
 use dc_model::SubtaskId;
@@ -11,7 +11,7 @@ use dc_model::cluster::{
 };
 use std::collections::BTreeSet;
 
-/// Subtasks in one request.
+/// The maximum number of subtasks fetched per request.
 const SUBTASKS_MAX: u32 = 16_384;
 
 impl Connection {
@@ -19,8 +19,8 @@ impl Connection {
         self.node_rows(|request| FromClient::ListNodes { request }, signals)
     }
 
-    /// The nodes that a job may get: in an allocation its nodes, with the cores that it holds; in an array's task only
-    /// those of that task.
+    /// Fetches the nodes that a job may use. Inside an allocation, those are its nodes with the cores that it holds;
+    /// inside an array task, only that task's.
     pub fn nodes(&mut self, signals: &impl Interrupt) -> Result<Vec<NodeRow>, ClusterError> {
         match self.allocation {
             Some(allocation) => {
@@ -30,8 +30,8 @@ impl Connection {
         }
     }
 
-    /// The nodes that a job is laid out for: those of its queues that its policy allows, and those that it names, which the scheduler
-    /// judges. All nodes while its queue has none.
+    /// Fetches the nodes on which to lay out a job: those of its queues that its policy allows, plus those that it
+    /// names, which the scheduler checks later. Returns all nodes while its queue has none.
     pub fn queue_nodes(
         &mut self,
         ticket: &Ticket,
@@ -76,7 +76,7 @@ impl Connection {
         }
     }
 
-    /// Features, QOS, licenses and reservations; none from a scheduler that does not know them.
+    /// Fetches features, QOS, licenses and reservations. They are empty if the scheduler is too old to have them.
     pub fn site(&mut self) -> Result<Site, ClusterError> {
         if self.version() < dc_model::VERSION_6 {
             return Ok(Site::default());
@@ -87,7 +87,7 @@ impl Connection {
         }
     }
 
-    /// The alarms that have begun and not ended.
+    /// Fetches the active alarms.
     pub fn alarms(&mut self) -> Result<Vec<dc_model::cluster::alarms::AlarmRow>, ClusterError> {
         if self.version() < dc_model::VERSION_6 {
             let text = "the scheduler is of a release without alarms: it must be upgraded first".to_owned();
@@ -99,7 +99,7 @@ impl Connection {
         }
     }
 
-    /// Queue and account of each job; empty names from a scheduler that has none.
+    /// Fetches each job's queue and account. The names are empty if the scheduler is too old to have them.
     pub fn labels(&mut self, rows: &[JobRow]) -> Result<Vec<[String; 2]>, ClusterError> {
         let (mut all, has_labels) = (Vec::new(), self.version() >= ALLOCATIONS_SINCE);
         for rows in rows.chunks(Inquiry::JOBS_MAX).filter(|_| has_labels) {
@@ -113,7 +113,7 @@ impl Connection {
         Ok(all)
     }
 
-    /// The jobs with these numbers, or all if there is none; `ended`: ended ones too.
+    /// Fetches the jobs with these numbers, or all jobs if `ids` is empty. `ended` includes ended jobs.
     pub fn jobs(
         &mut self,
         ids: Vec<u64>,
@@ -135,7 +135,7 @@ impl Connection {
         self.exchange(|request| FromClient::ListJobs { request, ids, ended }, signals, read)
     }
 
-    /// All subtasks of a job.
+    /// Fetches all subtasks of a job.
     pub fn subtasks(&mut self, job: WhichJob) -> Result<Vec<SubtaskRow>, ClusterError> {
         let mut all: Vec<SubtaskRow> = Vec::new();
         loop {
@@ -152,8 +152,8 @@ impl Connection {
         }
     }
 
-    /// Cancels jobs together, if they are in one of these states (none: in any); gives the user it is done
-    /// as, and each job's outcome.
+    /// Cancels, in one request, those jobs that are in one of `states` (any state if empty). Returns the acting user's
+    /// uid and each job's outcome.
     pub fn cancel(
         &mut self,
         jobs: Vec<u64>,
@@ -172,7 +172,7 @@ impl Connection {
         Ok((uid, jobs))
     }
 
-    /// Sends a signal to a job's ranks, or to one subtask's; gives the scheduler's answer.
+    /// Sends a signal to a job's ranks, or to one subtask's. Returns the scheduler's answer.
     pub fn signal(
         &mut self,
         id: u64,
@@ -191,7 +191,7 @@ impl Connection {
         })
     }
 
-    /// The jobs in the books that the query selects.
+    /// Fetches the accounting entries that the query selects.
     pub fn entries(&mut self, mut query: Query) -> Result<Vec<Entry>, ClusterError> {
         let mut all = Vec::new();
         loop {
@@ -216,7 +216,7 @@ impl Connection {
         self.in_parts(|request| FromClient::Cron { request, ask: cron::Ask::Runs { uids, count_max } }, rows)
     }
 
-    /// Collects the rows of answers up to an empty one.
+    /// Collects the rows of a paged answer, which ends with an empty page.
     fn in_parts<R>(
         &mut self,
         question: impl FnOnce(u64) -> FromClient,
@@ -234,7 +234,7 @@ impl Connection {
         })
     }
 
-    /// Sends a request that is answered by a text.
+    /// Sends a request whose answer is a text, and returns that text.
     pub fn order(&mut self, question: impl FnOnce(u64) -> FromClient) -> Result<String, ClusterError> {
         match self.ask(question, &())? {
             ToClient::Text { text, .. } => Ok(text),

@@ -6,11 +6,11 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// How long a reader may stay in poll without checking the queue: if the system refuses the wake-up call (a
-/// filter of system calls, a fault), messages come late instead of never.
+/// The longest time that a reader may stay in poll without checking the queue. If the wake-up call fails (a system call
+/// filter, a fault), messages then arrive late instead of never.
 pub const LOOK_AGAIN: Duration = Duration::from_secs(1);
 
-/// A queue whose readiness can be polled. Clones are the same queue.
+/// A queue whose readiness can be polled. Clones share the queue.
 #[derive(Debug)]
 pub struct Mailbox<T>(Arc<Inner<T>>);
 
@@ -37,18 +37,18 @@ impl<T> Mailbox<T> {
         Ok(Self(Arc::new(Inner { queue: Mutex::new(Vec::new()), event })))
     }
 
-    /// Appends an item; wakes the reader if it is the first.
+    /// Appends an item, and wakes the reader if the queue was empty.
     pub fn push(&self, item: T) {
         let mut queue = self.queue();
         queue.push(item);
         if queue.len() == 1 {
-            // Fails when the counter is full: then the reader is awake anyway. After other errors
-            // `LOOK_AGAIN` limits the delay.
+            // The write fails when the counter is full, but then the reader is awake anyway. After other errors,
+            // `MAILBOX_RECHECK_INTERVAL` limits the delay.
             let _ = self.0.event.write(1);
         }
     }
 
-    /// Takes all items out, in order. The reader is not woken again for these.
+    /// Moves all items into `into`, in order, and clears the readiness.
     pub fn drain(&self, into: &mut Vec<T>) {
         let mut queue = self.queue();
         if !queue.is_empty() {

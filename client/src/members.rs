@@ -1,4 +1,4 @@
-//! The schedulers of a fail-over.
+//! Requests about fail-over: listing the schedulers, and handing over the leadership.
 
 use crate::{ClusterError, Connection};
 use dc_model::cluster::members::{Member, Order};
@@ -21,7 +21,7 @@ impl Connection {
         }
     }
 
-    /// Asks the leader to hand over to this member, or without a name to any. Gives the next leader's name.
+    /// Asks the leader to hand over to this member, or to any if the name is empty. Returns the next leader's name.
     pub fn hand_over(&mut self, to: String) -> Result<String, ClusterError> {
         self.check_failover()?;
         self.order(|request| FromClient::Failover { request, order: Order::HandOver { to } })

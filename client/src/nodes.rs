@@ -1,4 +1,4 @@
-//! Connections to nodes, by their peer ports.
+//! Direct connections to nodes, through their peer ports.
 
 use crate::{ClusterError, Target};
 use dc_config::{HostPort, Place};
@@ -19,12 +19,12 @@ use thiserror::Error;
 #[error("{0}")]
 pub struct Unreached(pub String);
 
-/// The way to nodes. Calls may block for as long as connecting takes.
+/// Opens connections to nodes. Calls may block while connecting.
 pub trait Reach: Send + Sync {
-    /// A connection for the streams of a job's ranks on a node, which continues after `have`.
+    /// Connects to the output and input streams of a job's ranks on a node. Output resumes after the position `have`.
     fn streams(&self, node: &NodeRow, job: JobUuid, have: Option<OutputAt>) -> Result<Stream, Unreached>;
 
-    /// A node's address, and how to connect to it.
+    /// Resolves a node's address, and how to connect to it.
     fn at(&self, node: &NodeRow) -> Result<NodeAt, Unreached>;
 }
 
@@ -36,7 +36,7 @@ fn own(target: &Target) -> Result<Endpoint, ClusterError> {
     })
 }
 
-/// How nodes are dialled from here.
+/// The [`NodeConnector`] for real nodes: connects by Unix socket, by TLS, or through a relay.
 pub struct Nodes {
     own: Option<Endpoint>,
     relay: Option<Arc<Relay>>,
@@ -44,11 +44,11 @@ pub struct Nodes {
 }
 
 impl Nodes {
-    /// With this side's key where it has one. `told` is called once, with the relay's address, when a node can be
-    /// reached only through that.
+    /// Creates a connector, with this user's key if there is one. `on_relayed` is called once, with the relay's
+    /// address, when a node can be reached only through the relay.
     ///
     /// # Errors
-    /// When the scheduler is reached by TLS, and there is no key.
+    /// Fails if the scheduler is reached by TLS and there is no key.
     pub fn of(target: &Target, told: impl Fn(&str) + Send + Sync + 'static) -> Result<Self, ClusterError> {
         let needs_key = target.places.iter().any(|place| matches!(place, Place::Tcp(_)));
         let own = match own(target) {
@@ -81,7 +81,8 @@ impl Reach for Nodes {
                 let endpoint = self.own.clone();
                 let endpoint = endpoint
                     .ok_or_else(|| failed("this command has no key to authenticate with".to_owned()))?;
-                // The scheduler vouches for nodes: they need not be in this side's own peers file.
+                // The node's fingerprint comes from the scheduler, so the node need not be in this client's peers
+                // file.
                 let key = match node.fingerprint.as_str() {
                     "" => Err("the scheduler has no trusted key for the node: it has to join (dcsched \
                          token, dcd join)"

@@ -1,5 +1,5 @@
-//! The job as it is shown: its durable state, changed only by records, and which attempts run where. The
-//! records may be this process's or a scheduler's.
+//! A client's copy of a job's state: the durable state, changed only by records, and which attempts run where. The
+//! records come from this process or from a scheduler.
 
 use dc_model::cluster::{NodeRow, NodeState};
 use dc_model::codec::Reader;
@@ -10,13 +10,13 @@ use dcsched_core::job::{Durable, Entry, JobPhase, JobSpec, Phase};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// An attempt and where it runs.
+/// An attempt, with the rank and node on which it runs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Lane {
     pub subtask: SubtaskId,
     pub attempt: Attempt,
     pub rank: Rank,
-    /// Its node's number; 0 on one machine.
+    /// The node's number; 0 for a job on one machine.
     pub node: u32,
 }
 
@@ -31,41 +31,41 @@ pub struct Replica {
     spec: Arc<JobSpec>,
     durable: Durable,
     running: BTreeMap<SubtaskId, Runs>,
-    /// Run times of attempts that were measured and whose end is not recorded yet.
+    /// The run times of attempts that were measured but whose end is not recorded yet.
     measured: BTreeMap<SubtaskId, (Attempt, u64)>,
     /// The node that holds each committed result, where known.
     results_on: BTreeMap<SubtaskId, u32>,
     nodes: BTreeMap<u32, NodeRow>,
-    /// Cells that ranks report as done.
+    /// The cells that ranks report as done, by subtask.
     said: BTreeMap<SubtaskId, (Attempt, u64)>,
     cost: CostModel,
-    /// The part of `cost` that this run has measured.
+    /// The part of `cost` that was measured in this run.
     taught: CostModel,
-    /// The job runs on this machine alone.
+    /// Whether the job runs on this machine alone.
     is_here: bool,
     stopped_for: Option<StopReason>,
 }
 
-/// An attempt that a record has ended.
+/// An attempt whose end a record reported.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Ended {
     pub lane: Lane,
-    /// How long it ran, in ns, where that was measured.
+    /// How long the attempt ran, in ns, if that was measured.
     pub ran_ns: Option<u64>,
 }
 
-/// A record that does not fit the job's state.
+/// The error for a record that contradicts the job's state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Contradiction;
 
 impl Replica {
-    /// For a job that runs here, in its current state; `cost`: what is known of its kernel.
+    /// Creates the replica of a local job in its current state. `cost` is what is known of its kernel's cost.
     #[must_use]
     pub fn here(spec: Arc<JobSpec>, durable: Durable, cost: CostModel) -> Self {
         Self { durable, is_here: true, ..Self::new(spec, cost) }
     }
 
-    /// For a cluster's job, before its first record; `cost`: what is known of its kernel.
+    /// Creates the replica of a cluster job before its first record. `cost` is what is known of its kernel's cost.
     #[must_use]
     pub fn new(spec: Arc<JobSpec>, cost: CostModel) -> Self {
         Self {
@@ -83,7 +83,7 @@ impl Replica {
         }
     }
 
-    /// The number of the last record that was applied.
+    /// The sequence number of the last applied record.
     #[must_use]
     pub fn seq(&self) -> u64 {
         self.durable.seq
@@ -94,20 +94,21 @@ impl Replica {
             .extend(nodes.into_iter().filter(|node| !node.state.is_future()).map(|node| (node.number, node)));
     }
 
-    /// A node, if it is known.
+    /// Returns a node's row, if the scheduler has listed it.
     #[must_use]
     pub fn node(&self, number: u32) -> Option<&NodeRow> {
         self.nodes.get(&number)
     }
 
-    /// Whether the job has run on a lost node, and this node is not one. All ranks of an MPI job are given up with it.
+    /// Whether this node is alive while the gang has run on a lost node. All ranks of an MPI job are abandoned when one
+    /// node is lost.
     #[must_use]
     pub fn is_surviving_node(&self, number: u32) -> bool {
         let is_lost = |node: u32| self.node(node).is_some_and(|row| row.state == NodeState::Lost);
         self.spec.is_gang() && !is_lost(number) && self.durable.entries.iter().any(|it| is_lost(it.node))
     }
 
-    /// A node's row, or one without an address if the scheduler has not listed the node.
+    /// Returns a node's row, or a placeholder without an address if the scheduler has not listed the node.
     #[must_use]
     pub fn node_or_stand_in(&self, number: u32) -> NodeRow {
         let stand_in = || NodeRow { number, name: format!("node {number}"), ..NodeRow::default() };
@@ -126,14 +127,14 @@ impl Replica {
         self.results_on.get(&subtask).copied().or_else(recorded)
     }
 
-    /// Cells that a rank reports as done; ignored if the attempt does not run any more.
+    /// Records the cells that a rank reports as done. Ignored if the attempt no longer runs.
     pub fn on_progress(&mut self, subtask: SubtaskId, attempt: Attempt, cells: u64) {
         if self.running.get(&subtask).is_some_and(|runs| runs.lane.attempt == attempt) {
             self.said.insert(subtask, (attempt, cells));
         }
     }
 
-    /// Replaces the state by that after decision `seq`, as encoded by the scheduler's core; gives the old one.
+    /// Replaces the state with the scheduler's encoded snapshot taken after record `seq`. Returns the old state.
     pub fn take_state(&mut self, state: &[u8], seq: u64) -> Result<Durable, Contradiction> {
         let mut reader = Reader::new(state);
         let durable = Durable::decode(&mut reader).map_err(|_| Contradiction)?;
@@ -153,10 +154,10 @@ impl Replica {
         Ok(std::mem::replace(&mut self.durable, durable))
     }
 
-    /// Applies the next record; gives the attempt that it ends, if that was seen running.
+    /// Applies the next record. Returns the attempt that it ends, if that was seen running.
     ///
     /// # Errors
-    /// When the record does not fit; nothing is changed then.
+    /// Fails, without changing anything, if the record contradicts the state.
     pub fn apply(&mut self, record: &Record) -> Result<Option<Ended>, Contradiction> {
         if let JobPhase::Stopping(reason) = self.durable.phase {
             self.stopped_for = Some(reason).filter(|_| !matches!(record, Record::Epoch { .. }));
@@ -196,7 +197,7 @@ impl Replica {
         Some(Ended { lane: runs.lane, ran_ns: measured.map(|(_, ns)| ns) })
     }
 
-    /// As in the scheduler's core, attempts resumed from a checkpoint and gangs are not learned from.
+    /// Updates the cost model. As in the scheduler's core, gangs and attempts resumed from a checkpoint are left out.
     fn learn(&mut self, subtask: SubtaskId, ran_ns: Option<u64>) {
         let need = self.spec.needs.get(subtask.index());
         let is_whole = self.durable.entries.get(subtask.index()).is_some_and(|entry| entry.from().is_none());
@@ -227,32 +228,32 @@ impl Replica {
         !self.running.is_empty()
     }
 
-    /// All running attempts, by subtask.
+    /// All running attempts, ordered by subtask.
     #[must_use]
     pub fn all_running(&self) -> Vec<Lane> {
         self.running.values().map(|runs| runs.lane).collect()
     }
 
-    /// What is known of the kernel's cost.
+    /// The model of the kernel's cost, including earlier runs.
     #[must_use]
     pub fn cost(&self) -> &CostModel {
         &self.cost
     }
 
-    /// What this run has measured of the kernel's cost.
+    /// The model of the kernel's cost from this run alone.
     #[must_use]
     pub fn taught(&self) -> &CostModel {
         &self.taught
     }
 
-    /// Cells that a running attempt reports as done.
+    /// The cells that a running attempt reports as done.
     #[must_use]
     pub fn cells_reported(&self, lane: &Lane) -> Option<u64> {
         let (attempt, cells) = self.said.get(&lane.subtask)?;
         (*attempt == lane.attempt).then_some(*cells)
     }
 
-    /// The name of a node.
+    /// The name of a node, for messages.
     #[must_use]
     pub fn host(&self, node: u32) -> &str {
         match self.nodes.get(&node) {
@@ -262,7 +263,7 @@ impl Replica {
         }
     }
 
-    /// Whether messages should name nodes: there may be several.
+    /// Whether messages should name nodes, because the job may use several.
     #[must_use]
     pub fn names_nodes(&self) -> bool {
         !self.is_here
@@ -275,7 +276,6 @@ impl Replica {
         Some((status, self.durable.end_state(&self.spec, self.stopped_for, status)))
     }
 
-    /// Whether the job is being stopped.
     #[must_use]
     pub fn is_stopping(&self) -> bool {
         matches!(self.durable.phase, JobPhase::Stopping(_))
@@ -294,7 +294,7 @@ mod tests {
         let mut job = Replica::new(Arc::new(spec), CostModel::default());
         job.durable.entries.iter_mut().zip(1..).for_each(|(entry, node)| entry.node = node);
         let lost = |number| vec![NodeRow { number, state: NodeState::Lost, ..NodeRow::default() }];
-        // A node that has rebooted is not listed as lost, and node 3 is none of the job's.
+        // A node that has rebooted is not listed as lost, and the job does not use node 3.
         job.on_nodes(lost(3));
         assert_eq!([1, 2].map(|node| job.is_surviving_node(node)), [false, false]);
         job.on_nodes(lost(2));

@@ -1,4 +1,4 @@
-//! Requests that wait for their answer, and their repetition after a lost connection.
+//! Blocking requests to the scheduler, and their retry after a lost connection.
 
 use crate::{ClusterError, Connection, Target};
 use dc_model::cluster::members::Order;
@@ -8,32 +8,32 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::time::{Duration, Instant};
 
-/// The longest wait for an answer: a scheduler that has just started waits for its disk.
+/// The longest wait for an answer. A scheduler that has just started may be waiting for its disk.
 const ANSWER_MAX: Duration = Duration::from_secs(30);
 
-/// The time between two tries to reach the scheduler.
+/// The delay between two tries to reach the scheduler.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// The most leaders that a request is repeated for.
+/// The maximum number of new leaders to which a request is repeated.
 const REPEATS_MAX: u32 = 3;
 
-/// How long a request is repeated whose answer was lost.
+/// How long a request is retried after its answer was lost.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Shorter before anything is submitted: the user should soon hear that no scheduler answers. A restarting
-/// one answers within this time.
+/// How long to retry before anything is submitted. This is short, so that the user soon learns that no scheduler
+/// answers; a restarting one answers within it.
 pub const PATIENCE_BEFORE: Duration = Duration::from_secs(5);
 
-/// What may end the wait for an answer.
+/// A source of signals that can end the wait for an answer.
 pub trait Interrupt {
-    /// The signal that came, if any.
+    /// Returns the signal that has arrived, if any.
     fn interrupted(&self) -> Option<u8>;
 
-    /// A descriptor that is readable once a signal came.
+    /// Returns a descriptor that becomes readable when a signal arrives.
     fn bell(&self) -> Option<BorrowedFd<'_>>;
 }
 
-/// For callers that leave signals their usual effect.
+/// Never interrupts: for callers that leave signals their default effect.
 impl Interrupt for () {
     fn interrupted(&self) -> Option<u8> {
         None
@@ -45,10 +45,10 @@ impl Interrupt for () {
 }
 
 impl Connection {
-    /// Sends a request with a new number, and waits for its answer. Other messages are kept.
+    /// Sends a request with a new id, and waits for its answer. Other messages are buffered.
     ///
     /// # Errors
-    /// When there is no answer, it is a refusal, or a signal ends the wait.
+    /// Fails if there is no answer, the request is refused, or a signal ends the wait.
     pub(crate) fn ask(
         &mut self,
         question: impl FnOnce(u64) -> FromClient,
@@ -57,8 +57,8 @@ impl Connection {
         self.exchange(question, signals, |connection, request| connection.answer(request, signals))
     }
 
-    /// Sends a request with a new number; `read` takes its answers. If the scheduler is lost meanwhile, a
-    /// request that is safe to repeat goes to the next leader, or waits for [`Target::outage_wait`].
+    /// Sends a request with a new id; `read` collects its answers. If the scheduler is lost meanwhile, a request that
+    /// is safe to repeat goes to the next leader, or waits for [`SchedulerTarget::outage_wait`].
     pub(crate) fn exchange<T>(
         &mut self,
         question: impl FnOnce(u64) -> FromClient,
@@ -74,7 +74,7 @@ impl Connection {
                 (Err(error), Some(_)) if error.is_transient() && !is_repeatable(&question) => {
                     return Err(ClusterError::Unknown(Box::new(error)));
                 }
-                // The only scheduler has had its time.
+                // There is no other scheduler, and this one has timed out.
                 (Err(error @ ClusterError::Silent { .. }), Some(target)) if !target.has_several() => {
                     return Err(error);
                 }
@@ -93,7 +93,8 @@ impl Connection {
         }
     }
 
-    /// Precedes a request that may stop the job that this process runs in, or whose answer depends on its task.
+    /// Tells the scheduler which job this process runs in, before a request that may stop that job or whose answer
+    /// depends on its task.
     fn name_own_job(&mut self, question: &FromClient) -> Result<(), ClusterError> {
         use FromClient::{Cancel, CancelTasks, Change, InJob, ListHeld};
         let is_needed =
@@ -102,18 +103,18 @@ impl Connection {
         own_job.map_or(Ok(()), |(job, task)| self.send(&InJob { job, task }))
     }
 
-    /// The error for an answer of the wrong kind.
+    /// Returns the error for an answer of the wrong kind.
     pub(crate) fn unexpected<T>(&self) -> Result<T, ClusterError> {
         Err(self.invalid(DecodeError::Unknown("answer")))
     }
 
-    /// The error for a part of an answer that cannot be decoded.
+    /// Returns the error for a part of an answer that cannot be decoded.
     #[must_use]
     pub fn invalid(&self, source: DecodeError) -> ClusterError {
         ClusterError::Foreign { place: self.place().to_owned(), source }
     }
 
-    /// Waits for an answer with this number: the first, or a further one.
+    /// Waits for the next answer to the request with this id.
     pub(crate) fn answer(
         &mut self,
         request: u64,
@@ -138,7 +139,7 @@ impl Connection {
                 return Err(ClusterError::Signal(signal));
             }
             if self.flags().contains(PollFlags::POLLOUT) {
-                // A long request is still being sent.
+                // Restart the timeout while a long request is still being sent.
                 began = Instant::now();
             }
             if began.elapsed() >= ANSWER_MAX {
@@ -146,12 +147,13 @@ impl Connection {
             }
             let mut fds = vec![PollFd::new(self.as_fd(), self.flags())];
             fds.extend(signals.bell().map(|bell| PollFd::new(bell, PollFlags::POLLIN)));
-            // Errors such as EINTR are ignored: the loop checks what has come.
+            // Errors such as EINTR are ignored: the loop checks what has arrived.
             let _ = poll(&mut fds, PollTimeout::try_from(self.timeout()).unwrap_or(PollTimeout::MAX));
         }
     }
 
-    /// Asks until there is an answer, on this connection or a new one: a restarting scheduler is back soon.
+    /// Retries a request until it is answered, on this connection or a new one, since a restarting scheduler is back
+    /// soon.
     pub fn until_answered<T>(
         mut connection: Option<Self>,
         target: &Target,
@@ -170,7 +172,7 @@ impl Connection {
                     first = first.or(Some(error))
                 }
                 Err(error @ ClusterError::NoLeader { .. }) => return Err(error),
-                // The first error says more.
+                // The first error is the more informative one.
                 Err(error) => return Err(first.filter(|_| error.is_transient()).unwrap_or(error)),
             }
             if let Some(signal) = signals.interrupted() {
@@ -206,7 +208,7 @@ fn is_repeatable(question: &FromClient) -> bool {
     )
 }
 
-/// The number of the request that a message answers.
+/// Returns the id of the request that a message answers.
 pub(crate) fn number(message: &ToClient) -> Option<u64> {
     match message {
         ToClient::Accepted { request, .. }

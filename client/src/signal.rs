@@ -1,10 +1,10 @@
-//! Signals as people write them.
+//! Parses signal names and numbers.
 
 use nix::sys::signal::Signal;
 
 const SIGNAL_MAX: u8 = 64;
 
-/// A signal by its number, or its name with or without SIG.
+/// Parses a signal number, or a signal name with or without SIG.
 #[must_use]
 pub fn parse(text: &str) -> Option<u8> {
     if !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit()) {

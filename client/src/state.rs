@@ -13,14 +13,15 @@ pub enum JobState {
 }
 
 impl JobState {
-    /// In the order of a job's life.
+    /// Returns all states, in the order of a job's life.
     pub fn all() -> impl Iterator<Item = Self> {
         [Self::Waiting, Self::Running, Self::Stopping, Self::Merging]
             .into_iter()
             .chain(EndState::ALL.map(Self::Ended))
     }
 
-    /// Schedulers before version 6 call every end "ended", and later ones may have more words: the status decides then.
+    /// Reads the state of a listed job. Schedulers before version 6 call every end "ended", and later ones may use
+    /// unknown names; then the exit status decides.
     #[must_use]
     pub fn of(row: &JobRow) -> Self {
         let by_status =
@@ -28,7 +29,7 @@ impl JobState {
         Self::all().find(|state| state.word() == row.state).unwrap_or_else(by_status)
     }
 
-    /// Its name in tables, JSON and options.
+    /// The state's name in tables, JSON and options.
     #[must_use]
     pub fn word(self) -> &'static str {
         match self {
@@ -43,10 +44,10 @@ impl JobState {
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum SubtaskState {
-    /// It waits for cores.
+    /// The subtask waits for cores.
     Split,
     Computing,
-    /// Its result waits for the merge.
+    /// The subtask's result waits to be merged.
     Computed,
     Merging,
     Completed,
@@ -57,13 +58,13 @@ impl SubtaskState {
     pub const ALL: [Self; 6] =
         [Self::Split, Self::Computing, Self::Computed, Self::Merging, Self::Completed, Self::Failed];
 
-    /// `None` for a word of a later release.
+    /// Reads the state of a listed subtask. Returns `None` for a state name of a later release.
     #[must_use]
     pub fn of(row: &SubtaskRow) -> Option<Self> {
         Self::ALL.into_iter().find(|state| state.word() == row.state)
     }
 
-    /// Its name in tables, JSON and options.
+    /// The state's name in tables, JSON and options.
     #[must_use]
     pub fn word(self) -> &'static str {
         match self {

@@ -1,4 +1,4 @@
-//! Submits a job: exactly once, however often the request has to be sent.
+//! Submits a job exactly once, however often the request has to be sent.
 
 use crate::follow::Attached;
 use crate::{ClusterError, Connection, Interrupt, PATIENCE, Target};
@@ -11,7 +11,7 @@ use std::cell::Cell;
 use std::os::fd::BorrowedFd;
 use std::time::{Duration, Instant};
 
-/// How long a signal waits for the answer to a job that was sent.
+/// How long a signal is held back while a submitted job awaits its answer.
 const SIGNAL_DELAY: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug)]
@@ -22,7 +22,7 @@ pub struct Submission {
     record: Vec<u8>,
 }
 
-/// A job that the scheduler has on its disk.
+/// A job that the scheduler has accepted and stored on disk.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Accepted {
     pub id: u64,
@@ -31,7 +31,7 @@ pub struct Accepted {
 
 impl Submission {
     /// # Errors
-    /// When the record is too large for any scheduler.
+    /// Fails if the record is too large for any scheduler.
     pub fn new(record: &JobRecord, wants: Wants) -> Result<Self, ClusterError> {
         let (job, record) = (record.uuid, dc_spool::job::encode(record));
         if record.len() > SUBMIT_BYTES_MAX {
@@ -42,7 +42,7 @@ impl Submission {
         Ok(Self { job, key: key.0, wants, record })
     }
 
-    /// Makes it the same job as this user's other submissions with this name.
+    /// Sets an idempotency key: this user's submissions with the same name are one job.
     #[must_use]
     pub fn once(self, name: &str) -> Self {
         Self {
@@ -51,7 +51,7 @@ impl Submission {
         }
     }
 
-    /// Sends it until it is answered, on this connection or a new one.
+    /// Sends the submission until it is answered, on this connection or a new one.
     pub fn send(
         &self,
         connection: Connection,
@@ -65,8 +65,8 @@ impl Submission {
         })
     }
 
-    /// The same, and asks to follow the job. Both requests travel together, so that even the shortest job is followed
-    /// from its first launch on.
+    /// Sends the submission and subscribes to the job. Both requests travel together, so that even the shortest job is
+    /// followed from its first launch.
     pub fn send_and_attach(
         &self,
         connection: Connection,
@@ -84,7 +84,8 @@ impl Submission {
         if let Some(attached) = attached.filter(|attached| attached.id == accepted.id) {
             return Ok((connection, accepted, attached));
         }
-        // The scheduler reads a large job beside its loop: the second request has found no job, or an earlier run of it.
+        // The scheduler decodes a large job in the background, so the attach request found no job, or an earlier run
+        // of it.
         connection.close();
         let attach = |connection: &mut Connection| connection.attach(WhichJob::Id(accepted.id), signals);
         let (connection, attached) =
@@ -92,7 +93,7 @@ impl Submission {
         Ok((connection, accepted, attached))
     }
 
-    /// Queues the request; gives its number.
+    /// Queues the submit request, and returns its id.
     fn put(&self, connection: &mut Connection) -> Result<u64, ClusterError> {
         connection.check_wants(&self.wants)?;
         let (Self { key, wants, record, .. }, request) = (self.clone(), connection.next_request());
@@ -102,14 +103,14 @@ impl Submission {
     }
 }
 
-/// Signals that stay pending until a job that was sent is answered. The command then knows its job, and can stop it.
+/// Holds signals back until a submitted job is answered. The command then knows its job, and can stop it.
 struct DelayedSignals<'a, S> {
     signals: &'a S,
     pending_since: Cell<Option<Instant>>,
 }
 
 impl<'a, S: Interrupt> DelayedSignals<'a, S> {
-    /// Fails if a signal has come before the job is sent.
+    /// Fails if a signal arrived before the job is sent.
     fn new(signals: &'a S) -> Result<Self, ClusterError> {
         match signals.interrupted() {
             Some(signal) => Err(ClusterError::Signal(signal)),
@@ -140,7 +141,7 @@ impl<S: Interrupt> Interrupt for DelayedSignals<'_, S> {
     }
 }
 
-/// Keeps an error from saying that a job which was sent is not submitted.
+/// Rewords a signal error, so that it does not claim that a job which was sent is not submitted.
 fn after_sending(error: ClusterError) -> ClusterError {
     match error {
         ClusterError::Signal(signal) => ClusterError::SignalAfterSending(signal),
@@ -148,7 +149,8 @@ fn after_sending(error: ClusterError) -> ClusterError {
     }
 }
 
-/// Repeats a submission. Among several schedulers, and with [`Target::outage_wait`], the error says if the job may exist all the same.
+/// Retries a submission. With several schedulers or with [`SchedulerTarget::outage_wait`], the error says if the job
+/// may exist anyway.
 fn until_accepted<T>(
     connection: Connection,
     target: &Target,
@@ -171,7 +173,7 @@ fn until_accepted<T>(
 }
 
 impl Connection {
-    /// Asks whether a job would be accepted; gives the warning that it would get.
+    /// Asks whether a job would be accepted, without submitting it. Returns the warning that it would get.
     pub fn try_out(
         &mut self,
         mut wants: Wants,
@@ -179,7 +181,7 @@ impl Connection {
     ) -> Result<Option<String>, ClusterError> {
         self.check_wants(&wants)?;
         wants.ticket.subtasks = record.subtasks.len();
-        // The scheduler checks it in its loop, so the first task stands for an array.
+        // The scheduler checks a trial in its main loop, so only an array's first task is sent.
         record.subtasks = Subtasks::from_list(record.subtasks.iter().take(1).cloned()).unwrap_or_default();
         record.options.array = record.options.array.and(Array::parse("0").ok());
         let inquiry = Inquiry::Trial { wants: Box::new(wants), record: dc_spool::job::encode(&record) };
@@ -187,7 +189,7 @@ impl Connection {
         Ok(Some(text).filter(|text| !text.is_empty()))
     }
 
-    /// Refuses a scheduler that would misread a job.
+    /// Fails if the scheduler is so old that it would misread the resource request.
     fn check_wants(&mut self, wants: &Wants) -> Result<(), ClusterError> {
         if wants.waits.needs_version_6() && self.version() < dc_model::VERSION_6 {
             return Err(ClusterError::NoDependency { place: self.place().to_owned() });

@@ -1,4 +1,4 @@
-//! Which scheduler is used: the one of an option, else of `DC_SCHED`, else of dc.toml.
+//! Chooses the scheduler: from `--sched`, else from `DC_SCHED`, else from dc.toml.
 
 use crate::ClusterError;
 use dc_config::{Config, HostPort, Place, Relay, SCHEDULER_VARIABLE, Surroundings, are_several};
@@ -8,50 +8,50 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The number of the allocation that a batch script runs in.
+/// The variable that holds the number of the allocation in which a batch script runs.
 pub const ALLOCATION_VARIABLE: &str = "DC_ALLOCATION";
 
-/// What a command line says about the scheduler.
+/// Where the scheduler's address comes from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Named<'a> {
     Option(&'a str),
-    /// Nothing: the variable and dc.toml decide.
+    /// No option was given: `DC_SCHED` and dc.toml decide.
     Elsewhere,
 }
 
-/// A scheduler, and how it is reached.
+/// The scheduler to use, and how to reach it.
 #[derive(Clone, Debug)]
 pub struct Target {
-    /// Its possible addresses, or those of several schedulers; never empty.
+    /// The possible addresses of one scheduler, or those of several; never empty.
     pub places: Vec<Place>,
-    /// This side's key file, for TLS.
+    /// This client's key file, for TLS.
     pub key: PathBuf,
     /// The peers file, for TLS.
     pub peers: PathBuf,
-    /// The socket of the service that vouches for the users of a login host.
+    /// The socket of the enrolment proxy, which enrols the users of a login host.
     pub vouches: PathBuf,
-    /// How long connecting may take.
+    /// The timeout for connecting.
     pub timeout: Duration,
-    /// If set, a scheduler that is down is dialled for this long, also when it is lost during a request that is safe
-    /// to repeat.
+    /// If set, how long to keep connecting to a scheduler that is down. Also applies when it is lost during a request
+    /// that is safe to repeat.
     pub outage_wait: Option<Duration>,
     /// The relay for nodes that cannot be reached directly.
     pub relay: Option<HostPort>,
-    /// Whether an option or a variable names it, and not dc.toml.
+    /// Whether an option or a variable chose the scheduler, rather than dc.toml.
     pub is_named: bool,
-    /// Whether dcrun has started it, so that it does not last.
+    /// Whether dcrun started the scheduler, which is therefore temporary.
     pub is_private: bool,
-    /// Whether this process runs in a batch script, and so waits for an absent scheduler without a limit.
+    /// Whether this process runs in a batch script. If so, it waits for an absent scheduler without a limit.
     pub is_in_job: bool,
     /// The job that this process runs in, and the index of its task in an array.
     pub own_job: Option<(u64, Option<u32>)>,
     /// The allocation that jobs are submitted into.
     pub allocation: Option<u64>,
-    /// The job that `key` is for, if the user has no key on this node.
+    /// The job to which `key` is limited, if the user has no key on this node.
     pub key_of_job: Option<u64>,
 }
 
-/// The job that this process runs in, on a node that vouches for its user.
+/// The job that this process runs in, on a node whose dcd enrols the job's user.
 struct InJob {
     id: u64,
     directory: PathBuf,
@@ -72,9 +72,9 @@ impl InJob {
     }
 
     fn apply(self, target: &mut Target, named: Named<'_>) {
-        // A socket that dcbatch has used is not on this host.
+        // The socket that dcbatch used may not exist on this host.
         let is_absent = |place: &Place| matches!(place, Place::Unix(path) if !path.exists());
-        // It may also have named only the scheduler that led then.
+        // dcbatch may also have recorded only the scheduler that was the leader then.
         let may_have_moved = named == Named::Elsewhere && are_several(&self.schedulers);
         if target.allocation.is_some() && (may_have_moved || target.places.iter().all(is_absent)) {
             let others: Vec<_> =
@@ -91,7 +91,7 @@ impl InJob {
 }
 
 impl Target {
-    /// The scheduler to ask; `None` if none is configured.
+    /// Finds the scheduler to use. Returns `None` if none is configured.
     pub fn find(
         named: Named<'_>,
         surroundings: &Surroundings,
@@ -104,7 +104,7 @@ impl Target {
                 given: given.to_owned(),
                 why,
             })?;
-            // dc.toml may name the key; an invalid file is an error in any case.
+            // Load dc.toml anyway: it may name the key, and an invalid file is always an error.
             let config = dc_config::load(surroundings)?;
             Ok(Some(Self::of(config, Some(places))))
         };
@@ -173,7 +173,7 @@ impl Target {
         are_several(&self.places)
     }
 
-    /// In the syntax of `--sched`.
+    /// Formats the scheduler's address in the syntax of `--sched`.
     #[must_use]
     pub fn shown(&self) -> String {
         dc_config::joined(if self.has_several() {

@@ -1,8 +1,8 @@
-//! Front ends link the client library without the node's code.
+//! Checks that the client library does not depend on the node's code.
 
 use std::collections::BTreeSet;
 
-/// The packages that one needs according to Cargo.lock, also for its tests.
+/// Returns a package's direct dependencies according to Cargo.lock, including those of its tests.
 fn needs<'a>(lock: &'a str, name: &str) -> impl Iterator<Item = &'a str> + use<'a> {
     let head = format!("name = \"{name}\"\n");
     let packages = lock.split("[[package]]\n").filter(move |package| package.starts_with(&head));

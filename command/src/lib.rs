@@ -1,4 +1,4 @@
-//! Functions shared by all commands: parsing of arguments, error messages, exit statuses.
+//! Functions shared by all commands: argument parsing, error messages and exit statuses.
 
 pub mod slurm;
 
@@ -15,7 +15,7 @@ use std::process::ExitCode;
 pub enum Failed {
     /// Writing to standard output failed. `?` turns a bare [`io::Error`] into this.
     Output(io::Error),
-    /// Any other error, as lines for people. The status is [`exit::DC_ERROR`].
+    /// Any other error, with a message for the user. The exit status is [`exit::DC_ERROR`].
     Own(Box<dyn Error + Send + Sync>),
     /// An error with this exit status and a one-line message.
     Status(u8, String),
@@ -45,8 +45,8 @@ impl fmt::Display for Failed {
     }
 }
 
-/// Parses the arguments, or returns the exit code: help and version go to standard output, errors to standard
-/// error with dc's own status.
+/// Parses the arguments, or returns the exit code. Help and version go to standard output; errors go to standard error,
+/// with dc's own status.
 pub fn parse<C: Parser>(name: &str, args: impl IntoIterator<Item = OsString>) -> Result<C, ExitCode> {
     C::try_parse_from(args).map_err(|error| {
         if !error.use_stderr() {
@@ -68,7 +68,7 @@ pub fn parse<C: Parser>(name: &str, args: impl IntoIterator<Item = OsString>) ->
     })
 }
 
-/// Ends a command that has written to `out`: flushes the output first, then reports the error.
+/// Finishes a command: flushes `out`, reports the error if there is one, and returns the exit code.
 pub fn end(name: &str, out: &mut impl Write, ended: Result<u8, Failed>) -> ExitCode {
     let flushed = out.flush().map_err(Failed::Output);
     let failed = match ended.and_then(|status| flushed.map(|()| status)) {
@@ -83,12 +83,12 @@ pub fn end(name: &str, out: &mut impl Write, ended: Result<u8, Failed>) -> ExitC
         Failed::Output(_) | Failed::Own(_) => exit::DC_ERROR,
         Failed::Status(status, _) => *status,
     };
-    // A configuration file can have several mistakes, one in each line.
+    // A configuration file can have several mistakes, one per line.
     failed.to_string().lines().for_each(|line| say(name, line));
     ExitCode::from(status)
 }
 
-/// Prints one line to standard error; a failure to do so is ignored.
+/// Prints one line to standard error, prefixed with the command's name. A write error is ignored.
 pub fn say(name: &str, line: &str) {
     let _ = writeln!(io::stderr(), "{name}: {}", plain(line));
 }

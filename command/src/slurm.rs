@@ -1,4 +1,4 @@
-//! Tells a real Slurm from dc's stand-ins for its variables and commands.
+//! Distinguishes a real Slurm from dc's emulation of its variables and commands.
 
 use dc_model::slurm::OWN_JOB;
 use std::env;
@@ -7,7 +7,7 @@ use std::process::Command;
 
 const JOB: &str = "SLURM_JOB_ID";
 
-/// Whether Slurm's variables describe a job of dc.
+/// Whether Slurm's variables describe a dc job.
 #[must_use]
 pub fn is_in_dc_job() -> bool {
     env::var_os(OWN_JOB).is_some_and(|id| Some(id) == env::var_os(JOB))
@@ -18,7 +18,7 @@ pub fn is_in_real_job() -> bool {
     env::var_os(JOB).is_some() && !is_in_dc_job()
 }
 
-/// The first command of this name on PATH that is not dc's.
+/// Finds the first command of this name on PATH that is not dc's.
 #[must_use]
 pub fn find(name: &str) -> Option<PathBuf> {
     let is_real = |file: &PathBuf| file.canonicalize().is_ok_and(|it| it.is_file() && !it.ends_with("dcrun"));
@@ -26,7 +26,7 @@ pub fn find(name: &str) -> Option<PathBuf> {
     env::split_paths(&path).map(|directory| directory.join(name)).find(is_real)
 }
 
-/// Runs the command that [`find`] gives; without one it fails as a missing program does.
+/// Prepares the command that [`find_real_command`] returns. If there is none, running it fails like a missing program.
 #[must_use]
 pub fn command(name: &str) -> Command {
     Command::new(find(name).unwrap_or_else(|| Path::new("/nonexistent").join(name)))

@@ -1,4 +1,4 @@
-//! Who is served: the token, and the names under which the server may be reached.
+//! Access control: the token, and the host names under which the server may be reached.
 
 use crate::server::Address;
 use axum::http::Uri;
@@ -15,11 +15,11 @@ use subtle::ConstantTimeEq;
 
 const TOKEN_BYTES: usize = 32;
 
-/// 256 random bits, in hexadecimal.
+/// The access token: 256 random bits, in hexadecimal.
 pub struct Token(String);
 
 impl Token {
-    /// The token in this file, or a new one.
+    /// Reads the token from `file`, or generates a new one.
     pub fn from(file: Option<&Path>) -> Result<Self, Failed> {
         let mut bytes = [0; TOKEN_BYTES];
         getrandom::fill(&mut bytes).map_err(|error| Failed::own(format!("cannot make a token: {error}")))?;
@@ -55,13 +55,13 @@ fn read_private(path: &Path) -> io::Result<String> {
     Ok(token.to_owned())
 }
 
-/// The server's address in the browser, behind a proxy.
+/// The server's address in the browser, when it is behind a proxy.
 #[derive(Clone, Debug)]
 pub struct Url {
     /// Scheme, host and port, as browsers send them.
     origin: String,
     host: String,
-    /// Without a slash at its end; may be empty.
+    /// The base path, without a trailing slash. May be empty.
     base: String,
 }
 
@@ -89,7 +89,7 @@ impl FromStr for Url {
 }
 
 pub struct Access {
-    /// `None` in site mode.
+    /// The token that requests must present; `None` in site mode.
     pub token: Option<Token>,
     pub url: Option<Url>,
     pub address: Address,
@@ -100,7 +100,7 @@ impl Access {
         self.url.as_ref().map_or("", |url| &url.base)
     }
 
-    /// Any port is allowed: a tunnel may begin at another.
+    /// Whether a Host header is accepted. Any port is allowed, because a tunnel may use a different one.
     pub fn allows_host(&self, header: &str) -> bool {
         self.is_direct(header)
             || host_in(header).is_some_and(|host| self.url.iter().any(|url| url.host == host))
@@ -111,7 +111,7 @@ impl Access {
             || self.is_direct(host_header) && origin.strip_prefix("http://") == Some(host_header)
     }
 
-    /// Whether a Host header names this server by a name that no name server can take over.
+    /// Whether a Host header names this server in a way that no DNS server can take over.
     fn is_direct(&self, header: &str) -> bool {
         let is_own =
             |ip: IpAddr| ip.is_loopback() || matches!(self.address, Address::Tcp(own) if own.ip() == ip);
@@ -120,9 +120,9 @@ impl Access {
         })
     }
 
-    /// The link, and how it is reached from another computer.
+    /// Returns the link to the page, and the ssh tunnel command for reaching it from another computer.
     pub fn directions(&self, user: &str, host: &str) -> (String, Option<String>) {
-        /// The port of a tunnel to a Unix socket.
+        /// The local port suggested for a tunnel to a Unix socket.
         const PORT: u16 = 8642;
         let token = self.token.as_ref().map(|token| format!("#token={}", token.0)).unwrap_or_default();
         let (authority, forward) = match (&self.url, &self.address) {

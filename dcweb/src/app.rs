@@ -1,4 +1,4 @@
-//! What this server shows and permits, and where a job's key leads.
+//! The server's shared state: what it shows and permits, and how a job key is resolved to a job.
 
 use crate::cluster::Cluster;
 use crate::error::{Error, Result};
@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use utoipa::ToSchema;
 
-/// Time for which a single job's row is reused.
+/// How long a single job's details are cached.
 const AGE_MAX: Duration = Duration::from_millis(200);
 const RECENT_MAX: usize = 256;
 
@@ -62,7 +62,7 @@ struct Rights {
 
 pub struct App {
     pub mode: Mode,
-    /// The key of the only job that is shown.
+    /// In single-job mode, the key of that job.
     pub only: Option<String>,
     pub user: String,
     pub host: String,
@@ -72,7 +72,7 @@ pub struct App {
     pub changes: Changes,
     cluster: Option<Cluster>,
     watches: Watches,
-    /// Single jobs of the cluster, as last seen. They are also shown while the scheduler is away.
+    /// The last fetched details of single cluster jobs. Also shown while the scheduler is unreachable.
     recent: Mutex<HashMap<u64, (Option<Instant>, JobDetail)>>,
 }
 
@@ -99,7 +99,7 @@ impl App {
         }
     }
 
-    /// The cluster as a whole; a server for one job does not show it.
+    /// Returns the scheduler client for cluster-wide requests. Fails if the server shows only one job.
     pub fn cluster(&self) -> Result<&Cluster> {
         match &self.cluster {
             _ if self.only.is_some() => {
@@ -112,7 +112,7 @@ impl App {
         }
     }
 
-    /// The cluster and the number of a key; `None` for a local job.
+    /// Resolves a job key to the scheduler client and a job number. Returns `None` for a local job.
     pub fn find(&self, key: &str) -> Result<Option<(&Cluster, u64)>> {
         if self.only.as_ref().is_some_and(|only| only != key) {
             return Err(Error::no_job(key));
@@ -144,7 +144,7 @@ impl App {
         }
     }
 
-    /// A job without what this mode does not offer.
+    /// Removes from a job the actions and views that this mode does not offer.
     pub fn restricted(&self, job: Job) -> Job {
         match self.mode {
             Mode::Site => Job { actions: Vec::new(), viewable: false, ..job },
@@ -183,7 +183,8 @@ impl App {
         Ok(detail)
     }
 
-    /// As [`App::detail`]; while the scheduler is away, the job as it was last seen, and the error.
+    /// Like [`WebApp::job_detail`], but while the scheduler is unreachable returns the last known details with the
+    /// error.
     pub fn last_detail(&self, key: &str) -> Result<(JobDetail, Option<Error>)> {
         match self.detail(key) {
             Err(error) if error.status == StatusCode::SERVICE_UNAVAILABLE => {
@@ -210,7 +211,7 @@ impl App {
         match error {
             Some(error) => self.watches.get(id).ok_or(error),
             None => {
-                // The row may be older than the end that a watcher has seen.
+                // Query again: the cached row may predate an end that a watcher has seen.
                 let is_active = |job: &Job| Stage::of(job.fields.state) != Stage::Ended;
                 let is_still =
                     || queue::current(cluster, &[id]).is_ok_and(|jobs| jobs.values().any(is_active));
@@ -219,7 +220,7 @@ impl App {
         }
     }
 
-    /// This server has changed a job: the next request asks the scheduler.
+    /// Invalidates the caches after this server has changed a job, so that the next request asks the scheduler.
     pub fn on_change(&self) {
         self.queue.forget();
         lock(&self.recent).values_mut().for_each(|(at, _)| *at = None);

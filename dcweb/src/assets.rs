@@ -7,7 +7,8 @@ use std::path::PathBuf;
 
 const FILES: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/assets.rs"));
 
-/// In a debug build, a directory that replaces the embedded files: the page can be edited without a rebuild.
+/// In a debug build, returns a directory that replaces the embedded files, so that the page can be edited without a
+/// rebuild.
 fn directory() -> Option<PathBuf> {
     std::env::var_os("DCWEB_STATIC").filter(|_| cfg!(debug_assertions)).map(PathBuf::from)
 }

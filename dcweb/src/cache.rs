@@ -1,4 +1,5 @@
-//! One cache for all viewers: equal requests within a short time share one answer, also while it is being made.
+//! A response cache shared by all viewers: identical requests within a short time share one response, even while it is
+//! being computed.
 
 use crate::lock;
 use axum::body::{Body, Bytes, to_bytes};
@@ -37,7 +38,7 @@ impl Cache {
 pub async fn cached(State(cache): State<Arc<Cache>>, request: Request, next: Next) -> Response {
     if request.method() != Method::GET {
         let response = next.run(request).await;
-        // The sender expects to see its change.
+        // Clear the cache: the sender expects to see its change.
         lock(&cache.0).clear();
         return response;
     }

@@ -1,4 +1,4 @@
-//! The connection to the scheduler, made again when it is lost.
+//! dcweb's connection to the scheduler, reopened when it is lost.
 
 use crate::error::{Error, Result};
 use crate::lock;
@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-/// Time after a failure in which requests get the same error without a new try.
+/// How long after a failed connect requests get the same error without a new try.
 const PAUSE: Duration = Duration::from_millis(300);
 
 type Answer<T> = std::result::Result<T, ClusterError>;
@@ -42,13 +42,14 @@ impl Cluster {
         }
     }
 
-    /// Whether this user runs the cluster, as far as is known here. The scheduler decides each request itself.
+    /// Whether this user is the cluster's operator, as far as dcweb knows. The scheduler authorizes each request
+    /// itself.
     pub fn is_operator(&self) -> bool {
         self.is_operator.load(Ordering::Relaxed)
     }
 
     pub fn check_unprivileged(&self) -> Result<()> {
-        // The connection tells the scheduler's user. Without a scheduler each later connection checks it.
+        // Connecting reveals the scheduler's user. If the scheduler is down, each later connection repeats the check.
         let _ = self.dial();
         self.refuse_privileged_site()
     }
@@ -58,7 +59,7 @@ impl Cluster {
         if self.is_site && self.is_operator() { Err(Error::unavailable(message)) } else { Ok(()) }
     }
 
-    /// A connection of its own, for a request that must not be repeated or that takes long.
+    /// Opens a dedicated connection, for a request that must not be repeated or that takes long.
     pub fn dial(&self) -> Result<Connection> {
         self.refuse_privileged_site()?;
         let mut connection = Connection::dial(&self.target)?;
@@ -69,7 +70,7 @@ impl Cluster {
         self.refuse_privileged_site().map(|()| connection)
     }
 
-    /// Asks a question that changes nothing, on the shared connection.
+    /// Runs a read-only query on the shared connection.
     pub fn ask<T>(&self, question: impl Fn(&mut Connection) -> Answer<T>) -> Result<T> {
         let mut line = lock(&self.line);
         if let Some((_, error)) = line.failure.as_ref().filter(|(at, _)| at.elapsed() < PAUSE) {
@@ -77,10 +78,10 @@ impl Cluster {
         }
         let is_broken =
             |answer: &Answer<T>| answer.as_ref().is_err_and(|it| !matches!(it, ClusterError::Refused { .. }));
-        // The scheduler may have closed an old connection, or was restarted.
+        // Reconnect if needed: the scheduler may have closed an old connection, or restarted.
         let dialled = match line.connection.as_mut().map(&question) {
             Some(answer) if !is_broken(&answer) => return Ok(answer?),
-            // The connection has searched already.
+            // The connection has already searched for a leader.
             Some(Err(error @ ClusterError::NoLeader { .. })) => Err(error.into()),
             _ => self.dial(),
         };

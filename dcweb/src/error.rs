@@ -1,4 +1,4 @@
-//! Errors of requests: a status, a code for programs, and one line for people.
+//! Request errors: an HTTP status, a code for programs, and a one-line message for people.
 
 use axum::Json;
 use axum::http::StatusCode;

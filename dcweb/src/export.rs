@@ -1,4 +1,4 @@
-//! `--export`: the page, its scripts and one job's data as a single HTML file.
+//! `--export`: writes the page, its scripts and one job's data as a single HTML file.
 
 use crate::app::App;
 use crate::assets;
@@ -29,12 +29,12 @@ pub fn write(app: &App, file: &Path) -> Result<(), Failed> {
         .map_err(|error| Failed::own(format!("cannot write {}: {error}", quoted(file))))
 }
 
-/// The file appears whole, or not at all.
+/// Writes the file atomically.
 fn store(file: &Path, bytes: &[u8]) -> Result<(), Box<dyn std::error::Error>> {
     let file = std::path::absolute(file)?;
     let (parent, name) = file.parent().zip(file.file_name()).ok_or("it is a directory")?;
     if std::fs::symlink_metadata(&file).is_ok_and(|it| !it.is_file()) {
-        // A link, pipe or device stays what it is.
+        // Write through a symlink, pipe or device instead of replacing it.
         return Ok(std::fs::write(&file, bytes)?);
     }
     Ok(Dir::open(parent)?.replace(name, |out| out.write_all(bytes))?)
@@ -64,7 +64,7 @@ fn page(data: &Value) -> String {
         "<script type=\"importmap\">{}</script>\n<script type=\"application/json\" id=\"dc-export\">{}</script>\n\
          <script type=\"module\">import \"dc/main.js\";</script>",
         json!({ "imports": imports }),
-        // No text of a job can end the element.
+        // Escape `<`, so that no text from a job can close the script element.
         data.to_string().replace('<', "\\u003c"),
     );
     html.replacen(

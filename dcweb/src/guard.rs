@@ -1,4 +1,4 @@
-//! The one layer that every request passes, whatever its method and path: Host, Origin, token, and the size of the body.
+//! The middleware that checks every request, whatever its method and path: Host, Origin, token and body size.
 
 use crate::access::Access;
 use crate::assets;
@@ -78,7 +78,8 @@ async fn admit(access: &Access, request: Request, next: Next) -> Result<Response
     Ok(with_json_error(next.run(Request::from_parts(head, Body::from(body))).await).await)
 }
 
-/// The router refuses methods, parameters and bodies in plain text: this gives those answers the form of all others.
+/// Converts the router's plain-text rejections of methods, parameters and bodies into the JSON form of all other
+/// errors.
 async fn with_json_error(response: Response) -> Response {
     let is_json = response.headers().get(header::CONTENT_TYPE).is_some_and(|kind| kind == "application/json");
     if is_json || response.status().is_success() {

@@ -1,4 +1,4 @@
-//! The jobs of this machine: from the user's log of jobs, and from their journals while they run.
+//! The jobs of this machine, read from the user's job log and, while they run, from their journals.
 
 use crate::error::{Error, Result};
 use crate::job::View;
@@ -19,21 +19,21 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-/// Journals and the log are read at most this often.
+/// The minimum time between two reads of a journal or the job log.
 const AGE_MIN: Duration = Duration::from_millis(200);
-/// Time from the removal of a directory in which its dcrun logs the end.
+/// How long dcrun may take to log a job's end after removing its directory.
 const LOG_DELAY_MAX: Duration = Duration::from_secs(5);
-/// The most ended jobs that stay open.
+/// The maximum number of ended jobs whose journals stay open.
 const ENDED_MAX: usize = 16;
 
-/// A job whose journal is open.
+/// A local job whose journal is open.
 struct Open {
     dir: Dir,
     tailer: Tailer,
     view: Arc<Mutex<View>>,
     read: Instant,
     began_unix_ms: u64,
-    /// When its directory was first found removed.
+    /// When the job's directory was first found to be removed.
     removed: Option<Instant>,
     detail: JobDetail,
 }
@@ -49,7 +49,7 @@ impl Open {
         if !current.iter().all(|record| view.on_record(record)) {
             return Err("its journal contradicts itself".into());
         }
-        // A run writes the lock file when it begins.
+        // The lock file's modification time is the start of the run.
         let began = std::fs::metadata(dir.path_of(layout::LOCK)).and_then(|it| it.modified()).ok();
         let age = began.and_then(|began| began.elapsed().ok()).unwrap_or_default();
         view.on_age_of_run(age);
@@ -74,18 +74,19 @@ impl Open {
         }
     }
 
-    /// `is_locked` is from before the reading, so that an ended job has all its records.
+    /// Applies new journal records. `is_locked` must be sampled before the read, so that an ended job has all its
+    /// records.
     fn update(&mut self, is_locked: bool) {
         let mut view = lock(&self.view);
         for record in self.tailer.read() {
             view.on_record(&record);
         }
         view.on_batch_end();
-        // A success removes its directory without writing its last records, and then logs its end.
+        // A successful job removes its directory without writing its last records, and then logs its end.
         let is_removed = view.status().is_none() && self.dir.open_file(layout::JOB).is_err();
         let has_succeeded = is_removed && is_logged_as_done(&self.detail.job.fields.uuid);
         let is_open = is_removed && self.removed.get_or_insert_with(Instant::now).elapsed() < LOG_DELAY_MAX;
-        // The lock of a dcrun on another host is not seen here.
+        // The lock of a dcrun on another host is not visible here.
         let is_elsewhere =
             !is_removed && view.status().is_none() && view.host().is_some_and(|host| !is_here(host));
         let is_running = !has_succeeded && (is_locked || is_open || is_elsewhere);
@@ -120,14 +121,14 @@ fn is_logged_as_done(uuid: &str) -> bool {
     read_log().iter().any(|past| past.uuid == uuid && past.standing.is_some_and(|it| it.state == State::Done))
 }
 
-/// Completes the row of a local job.
+/// Fills in the key, source and user of a local job's row.
 fn own(uuid: String, job: Job) -> Job {
     static USER: std::sync::LazyLock<String> = std::sync::LazyLock::new(|| dc_client::user_name(geteuid()));
     let fields = JobFields { uuid: uuid.clone(), uid: geteuid().as_raw(), user: USER.clone(), ..job.fields };
     Job { key: uuid, source: "local", fields, ..job }
 }
 
-/// The row of a job whose journal is not open, from the log and, while it exists, its record.
+/// Builds the details of a job whose journal is not open, from the job log and, if it still exists, the job record.
 fn logged(past: &Past) -> JobDetail {
     let record = Dir::open(&past.spool).ok().and_then(|dir| dc_spool::job::load(&dir).ok());
     let record = record.filter(|record| record.uuid.to_string() == past.uuid);
@@ -163,7 +164,7 @@ fn logged(past: &Past) -> JobDetail {
 #[derive(Default)]
 struct Known {
     read: Option<Instant>,
-    /// By uuid.
+    /// The entries of the job log with their details, by uuid.
     logged: HashMap<String, (Past, JobDetail)>,
     open: HashMap<String, Open>,
 }
@@ -217,7 +218,7 @@ impl Locals {
         Self { has_log: true, ..Self::default() }
     }
 
-    /// The job in a directory, and its key.
+    /// Opens only the job in this directory. Also returns the job's key.
     pub fn only(path: &Path) -> Result<(Self, String)> {
         let open = std::path::absolute(path).map_err(Into::into).and_then(|path| Open::new(&path)).map_err(
             |error| {

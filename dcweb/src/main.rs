@@ -1,7 +1,8 @@
-//! dcweb: a web page and a REST interface for jobs. It is an ordinary client with the rights of its user.
+//! dcweb: a web page and a REST interface for jobs. It is an ordinary client with its user's rights.
 //!
-//! A request passes `server` (connections), `guard` (token, Host, Origin, sizes) and `cache`, and is answered by `routes`
-//! in a thread. Those ask `local` for this machine's jobs and `cluster` for a scheduler's; `job` has what is shown of one.
+//! A request passes through `server` (connections), `guard` (token, Host, Origin, sizes) and `cache`, and is answered
+//! by `routes` in a thread. The routes ask `local` for this machine's jobs and `cluster` for a scheduler's. `job` holds
+//! the displayed state of one job.
 
 mod access;
 mod app;
@@ -145,12 +146,12 @@ fn open(cli: &Cli) -> Result<App, Failed> {
         return Ok(App::new(Mode::User, None, Locals::of_user(), cluster, cli.allow_submit));
     };
     let app = App::new(Mode::Job, Some(id.to_string()), Locals::default(), cluster, false);
-    // The timeline begins with the watching.
+    // Start watching at once: the timeline only covers the time since then.
     app.view(&id.to_string())?;
     Ok(app)
 }
 
-/// Locks a mutex, also after a panic in another request.
+/// Locks a mutex, ignoring poisoning by a panic in another request.
 fn lock<T>(mutex: &std::sync::Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
 }

@@ -1,4 +1,4 @@
-//! Runs dc's other programs, without a shell: dcbatch submits, and dcsched makes join tokens.
+//! Runs dc's other programs, without a shell: dcbatch to submit, and dcsched to make join tokens.
 
 use crate::cluster::Cluster;
 use crate::error::{Error, Result};
@@ -35,10 +35,11 @@ fn beside(name: &str) -> Result<Command> {
     Ok(Command::new(std::env::current_exe().map_err(Error::internal)?.with_file_name(name)))
 }
 
-/// Gives the job's number. With the same `once` that is the earlier job's.
+/// Submits a script through dcbatch, and returns the job's number. With a repeated `once` key, that is the earlier
+/// job's.
 pub fn submit(cluster: &Cluster, submission: Submission, once: Option<&str>) -> Result<u64> {
     let Submission { script, options, arguments, directory } = submission;
-    // dcbatch would answer these with something other than a new job's number, or only at the job's end.
+    // With these options dcbatch would not print a new job's number, or only when the job has ended.
     const UNFIT: [&str; 9] =
         ["--", "-W", "--wait", "--test-only", "-h", "--help", "-V", "--version", "--sched"];
     if let Some(option) =
@@ -63,13 +64,13 @@ pub fn submit(cluster: &Cluster, submission: Submission, once: Option<&str>) -> 
     if !arguments.is_empty() {
         command.args(["--", "/dev/stdin"]).args(arguments);
     }
-    // An absent scheduler is not the request's fault.
+    // Connect first, so that an unreachable scheduler is not reported as a bad request.
     cluster.dial()?.close();
     let printed = run(command, script)?;
     printed.trim().parse().map_err(|_| Error::refused("dcbatch printed no job number: check the options"))
 }
 
-/// Gives the command with which a node joins.
+/// Returns the command with which a node joins the cluster.
 pub fn join_command(cluster: &Cluster) -> Result<String> {
     let connection = cluster.dial()?;
     if !connection.is_local() || !cluster.is_operator() {
@@ -95,7 +96,7 @@ pub fn join_command(cluster: &Cluster) -> Result<String> {
     Ok(format!("dcd join {} --scheduler {address}", run(command, String::new())?.trim()))
 }
 
-/// Gives the standard output of a success; the error has the program's own message.
+/// Runs a program and returns its standard output. On failure, the error carries the program's own message.
 fn run(mut command: Command, input: String) -> Result<String> {
     let name = command.get_program().to_string_lossy().into_owned();
     let spawned = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();

@@ -1,5 +1,5 @@
-//! The cluster's jobs. The whole list serves filters and counts, and is fetched less often the longer that takes; the rows
-//! that are shown are fetched anew. Nothing is fetched while nobody asks.
+//! A cache of the cluster's job list. The whole list serves filters and counts, and is fetched less often the longer
+//! that takes. Displayed rows are fetched fresh. Nothing is fetched without a request.
 
 use crate::cluster::Cluster;
 use crate::error::{Error, Result};
@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 const AGE_MIN: Duration = Duration::from_millis(300);
-/// The list is kept this many times as long as it took to fetch: that bounds the scheduler's share of time for it.
+/// The list is cached this many times as long as it took to fetch, which bounds the scheduler's time spent on it.
 const AGE_FACTOR: u32 = 20;
 const AGE_MAX: Duration = Duration::from_secs(30);
 
@@ -24,7 +24,7 @@ pub struct List {
 }
 
 impl List {
-    /// The queues of each row, with commas between.
+    /// Returns each row's queues, comma-separated. Fetched on first use.
     pub fn queues(&self, cluster: &Cluster) -> Result<&[String]> {
         if let Some(queues) = self.queues.get() {
             return Ok(queues);
@@ -45,7 +45,7 @@ struct Kept {
 pub struct Queue(Mutex<Kept>);
 
 impl Queue {
-    /// All jobs; with an error they are the last that were seen.
+    /// Returns all jobs. On an error, returns the last fetched list with it.
     pub fn list(&self, cluster: &Cluster) -> (Arc<List>, Option<Error>) {
         let mut kept = lock(&self.0);
         let began = Instant::now();
@@ -66,7 +66,7 @@ impl Queue {
     }
 }
 
-/// The current state of these jobs; those that the scheduler does not know are missing.
+/// Fetches the current state of these jobs. Jobs that the scheduler does not know are omitted.
 pub fn current(cluster: &Cluster, ids: &[u64]) -> Result<HashMap<u64, Job>> {
     if ids.is_empty() {
         return Ok(HashMap::new());

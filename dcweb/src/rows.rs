@@ -1,4 +1,4 @@
-//! Jobs as the interface lists them.
+//! The JSON types in which the REST interface lists jobs.
 
 use dc_client::JobFields;
 use dc_client::report::Report as Figures;
@@ -84,7 +84,7 @@ impl Report {
     }
 }
 
-/// The groups of states, in the order in which they are listed.
+/// A coarse group of job states. Jobs are listed in this order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Stage {
     Running,

@@ -1,4 +1,4 @@
-//! Sockets and connections, with their limits.
+//! The HTTP server's listening socket and connections, with their limits.
 
 use axum::Router;
 use dc_command::Failed;
@@ -17,14 +17,14 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::timeout;
 
-/// Further connections wait in the system's queue.
+/// The maximum number of open connections. Further ones wait in the listen backlog.
 const CONNECTIONS_MAX: usize = 512;
 const THREADS_MAX: usize = 32;
 const HEADER_BYTES_MAX: usize = 32 << 10;
 const HEADER_TIME_MAX: Duration = Duration::from_secs(10);
-/// A connection takes requests for this long, and has as long again to read the last answer.
+/// How long a connection accepts requests. The client then has as long again to read the last response.
 const CONNECTION_TIME_MAX: Duration = Duration::from_secs(120);
-/// Time after dcrun's end in which an open page fetches the job's last state.
+/// How long the server outlives dcrun, so that an open page can fetch the job's final state.
 const LINGER: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Debug)]
@@ -52,12 +52,12 @@ enum Socket {
 
 pub struct Listener {
     socket: Socket,
-    /// With the port that the system chose.
+    /// The bound address, with the port that the system chose.
     pub address: Address,
 }
 
 impl Listener {
-    /// A Unix socket is for its owner alone, unless `is_for_group`.
+    /// Binds the listening socket. Only its owner can use a Unix socket, unless `is_for_group` is set.
     pub fn bind(address: &Address, is_for_group: bool) -> Result<Self, Failed> {
         let bound = match address {
             Address::Tcp(at) => std::net::TcpListener::bind(at).and_then(|socket| {
@@ -89,7 +89,7 @@ fn bind_unix(path: &Path, is_for_group: bool) -> io::Result<UnixListener> {
     socket.and_then(|socket| socket.set_nonblocking(true).map(|()| socket))
 }
 
-/// Serves until a signal comes, or with `ends_with_input` until standard input ends.
+/// Serves until SIGINT or SIGTERM, or with `ends_with_input` until standard input is closed.
 pub fn serve(
     listener: Listener,
     router: Router,
@@ -116,7 +116,7 @@ pub fn serve(
         }
         match listener.socket {
             Socket::Tcp(socket) => {
-                // Accepted connections inherit this.
+                // Accepted connections inherit TCP_NODELAY.
                 nix::sys::socket::setsockopt(&socket, nix::sys::socket::sockopt::TcpNoDelay, &true)?;
                 tokio::spawn(accept(tokio::net::TcpListener::from_std(socket)?, router))
             }

@@ -1,4 +1,4 @@
-//! Watches jobs of the cluster: a thread and a connection for each, however many viewers it has.
+//! Watches cluster jobs, with one thread and one connection per job, however many viewers it has.
 
 use crate::cluster::Cluster;
 use crate::error::{Error, Result};
@@ -11,11 +11,11 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
-/// Beyond this number the job that was asked for longest ago is dropped.
+/// The maximum number of watched jobs. Beyond it, the least recently requested one is dropped.
 const JOBS_MAX: usize = 32;
-/// Time after the last request for which a job is watched.
+/// How long a job is still watched after the last request for it.
 const IDLE_MAX: Duration = Duration::from_secs(3600);
-/// Decisions are read in batches.
+/// The delay between reads, so that the scheduler's records arrive in batches.
 const PAUSE: Duration = Duration::from_millis(50);
 
 #[derive(Default)]
@@ -26,7 +26,8 @@ impl Watches {
         lock(&self.0).get(&id).cloned()
     }
 
-    /// `is_active` asks the scheduler whether a job runs again after its end, by a requeue or a resume.
+    /// Returns a job's view, and starts watching the job if needed. `is_active` asks the scheduler whether an ended job
+    /// runs again, after a requeue or a resume.
     pub fn view(
         &self,
         cluster: &Cluster,
@@ -58,7 +59,7 @@ fn start(cluster: &Cluster, id: u64) -> Result<Arc<Mutex<View>>> {
     let uuid = record.uuid;
     let mut view =
         View::of_cluster(record, id, &attached.wants).map_err(|error| connection.invalid(error))?;
-    // The decisions so far are sent before this answer, so the first view has them.
+    // The scheduler sends the past records before this answer, so the first view includes them.
     view.on_nodes(connection.all_nodes(&())?);
     let mut follower = Follower::new(connection, Arc::clone(&cluster.target), uuid, attached)?;
     let is_followed = apply(&mut view, follower.turn());
@@ -97,7 +98,7 @@ fn follow(mut follower: Follower, view: &Weak<Mutex<View>>) {
     follower.close();
 }
 
-/// Gives whether the job is still followed.
+/// Applies updates to the view. Returns whether the job should still be followed.
 fn apply(view: &mut View, updates: Vec<Update>) -> bool {
     view.is_followed = view.asked.elapsed() < IDLE_MAX;
     for update in updates {

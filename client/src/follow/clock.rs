@@ -1,19 +1,19 @@
-//! Puts the times of a job on one axis. The scheduler counts from its own start at the earliest; a restarted
-//! one begins anew, and this process's clock then tells how much time has passed.
+//! Maps a job's times onto one axis. The scheduler counts from its own start at the earliest, so its clock restarts
+//! with it. This process's clock then tells how much time has passed.
 
 use dc_model::{Rank, SubtaskId};
 use std::collections::BTreeMap;
 
-/// All times in ns.
+/// Converts the scheduler's times into times since the job's first attempt. All times are in ns.
 #[derive(Clone, Default, Debug)]
 pub struct JobClock {
-    /// Offset that is added to the scheduler's times.
+    /// The offset added to the scheduler's times.
     offset_ns: u64,
     /// When the last attempt ended, by this axis and by this process's clock.
     last_ns: Option<(u64, u64)>,
-    /// The scheduler may have been restarted.
+    /// Whether the scheduler may have restarted, so that the offset must be computed again.
     is_open: bool,
-    /// When the first measured attempt began.
+    /// When the first measured attempt started.
     began_ns: Option<u64>,
     /// The rank of each running subtask, and the time that each rank has run.
     ranks: BTreeMap<SubtaskId, Rank>,
@@ -21,7 +21,7 @@ pub struct JobClock {
 }
 
 impl JobClock {
-    /// The connection to the scheduler was made again.
+    /// Handles a reconnect to the scheduler.
     pub fn on_connected(&mut self) {
         self.is_open = true;
     }
@@ -30,7 +30,8 @@ impl JobClock {
         self.ranks.insert(subtask, rank);
     }
 
-    /// Adds a subtask's time to its rank's, and gives that. The subtasks of an MPI rank each have a share of its time.
+    /// Adds a subtask's run time to its rank's total, and returns the total. The subtasks of an MPI rank each have a
+    /// share of its time.
     pub fn rank_ns(&mut self, subtask: SubtaskId, ran_ns: u64) -> u64 {
         let Some(rank) = self.ranks.remove(&subtask) else { return ran_ns };
         let busy_ns = self.busy_ns.entry(rank).or_default();
@@ -38,8 +39,8 @@ impl JobClock {
         *busy_ns
     }
 
-    /// A rank that has run for `ran_ns` ended an attempt at `ended_ns` by the scheduler's clock, and at `now_ns` by
-    /// this process's. Gives the time from the first attempt's beginning to that end.
+    /// Handles the end of an attempt at `ended_ns` by the scheduler's clock and `now_ns` by this process's, after its
+    /// rank has run for `ran_ns`. Returns the time from the first attempt's start to that end.
     pub fn on_ended(&mut self, ended_ns: u64, ran_ns: u64, now_ns: u64) -> u64 {
         if std::mem::take(&mut self.is_open)
             && let Some((last_ns, at_ns)) = self.last_ns
@@ -64,7 +65,7 @@ mod tests {
         let mut clock = JobClock::default();
         assert_eq!(clock.on_ended(1000, 100, 50), 100);
         assert_eq!(clock.on_ended(1300, 400, 350), 400);
-        // The same scheduler: its clock goes on.
+        // Reconnect to the same scheduler, whose clock continues.
         clock.on_connected();
         assert_eq!(clock.on_ended(1500, 100, 550), 600);
         clock.on_connected();

@@ -1,5 +1,5 @@
-//! Follows a job at a scheduler, also through its outages: gives the job's decisions once they are on disk, each
-//! once and in order.
+//! Subscribes to a job at a scheduler, even across outages. Delivers the job's records once they are durable, each once
+//! and in order.
 
 mod clock;
 mod reconnect;
@@ -19,12 +19,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use thiserror::Error;
 
-/// The scheduler's answer to a request to follow a job.
+/// The scheduler's answer to a request to subscribe to a job.
 #[derive(Debug)]
 pub struct Attached {
     pub id: u64,
     pub wants: Wants,
-    /// The state after decision `seq`, encoded; empty if the job's decisions are sent from the first on.
+    /// The encoded state after record `seq`; empty if the job's records are sent from the first one.
     pub state: Vec<u8>,
     seq: u64,
     record: Vec<u8>,
@@ -44,13 +44,14 @@ impl Attached {
 }
 
 impl Connection {
-    /// Asks to follow a job; a [`Follower`] takes the connection over.
+    /// Subscribes to a job. A [`JobSubscription`] then takes over the connection.
     pub fn attach(&mut self, job: WhichJob, signals: &impl Interrupt) -> Result<Attached, ClusterError> {
         let answer = self.ask(|request| FromClient::Attach { request, job, after: 0 }, signals)?;
         Attached::of(answer).map_or_else(|| self.unexpected(), Ok)
     }
 
-    /// As [`Connection::attach`], without any effect on the job. Times in its decisions stay on the scheduler's axis.
+    /// Like [`SchedulerConnection::attach`], but without any effect on the job. Times in the records stay on the
+    /// scheduler's axis.
     pub fn watch(&mut self, job: WhichJob) -> Result<Attached, ClusterError> {
         if self.version() < dc_model::VERSION_6 {
             let text = "the scheduler is of a release that cannot show a job live: it must be upgraded first";
@@ -63,7 +64,8 @@ impl Connection {
         )
     }
 
-    /// As [`Connection::attach`], but the scheduler does not count this command until [`Follower::offer_merge`].
+    /// Like [`SchedulerConnection::attach`], but the scheduler does not count this client until
+    /// [`JobSubscription::offer_merge`].
     pub fn attach_passively(
         &mut self,
         job: WhichJob,
@@ -77,29 +79,30 @@ impl Connection {
     }
 }
 
-/// News of a followed job.
+/// An update about a subscribed job.
 #[derive(Debug)]
 pub enum Update {
-    /// The decision with this number. Its times count from the beginning of the first attempt that was seen.
+    /// A record, with its sequence number. Its times count from the start of the first attempt that was seen.
     Record(u64, Record),
-    /// The encoded state after the decision with this number. It replaces decisions that the scheduler no longer has.
+    /// The encoded state after the record with this sequence number. It replaces records that the scheduler no longer
+    /// has.
     State(u64, Vec<u8>),
-    /// A report of the starter on this node.
+    /// A report from the starter on this node.
     Report(u32, Box<FromStarter>),
     Progress(Vec<RankProgress>),
-    /// Everything is computed, and this client is to merge.
+    /// All subtasks are computed, and this client must merge the results.
     Merge,
-    /// The job has ended with this status. May come twice.
+    /// The job has ended with this status. May be delivered twice.
     Ended(u8),
-    /// Nodes have changed, or were asked for.
+    /// Node rows that have changed or were requested.
     Nodes(Vec<NodeRow>),
-    /// Answers to requests.
+    /// The job's row, in answer to a request.
     Job(JobRow),
     Subtasks(Vec<SubtaskRow>),
     Refused(String),
     /// The connection has been lost for a while, for this reason.
     Disconnected(String),
-    /// The job is followed on a new connection. `was_reported`: `Disconnected` came before.
+    /// The subscription has resumed on a new connection. `was_reported` is true if `Disconnected` was delivered before.
     Reconnected {
         was_reported: bool,
     },
@@ -109,38 +112,38 @@ pub enum Update {
 
 #[derive(Debug, Error)]
 pub enum FollowError {
-    /// The job may go on.
+    /// The connection failed for good. The job may still be running.
     #[error(transparent)]
     Connection(ClusterError),
-    /// The scheduler was not reached for this long, last for this reason. The job may go on.
+    /// The scheduler was unreachable for this long; `why` is the last error. The job may still be running.
     #[error("{why}, for {} s now", lasted.as_secs())]
     Unreachable { lasted: Duration, why: String },
     #[error("the job's scheduler has ended, and the job with it: it was killed, or the allocation is over")]
     SchedulerEnded,
-    /// The scheduler refuses the request, or its records contradict each other.
+    /// The scheduler refused the subscription, or its records contradict each other.
     #[error("{0}")]
     Refused(String),
 }
 
-/// Waits for an earlier decision to be on disk.
+/// An update that is held back until it and all earlier records are durable.
 #[derive(Debug)]
 enum Pending {
     Record(u64, RecordBytes),
     Report(u32, Box<FromStarter>),
 }
 
-/// Never blocks, except in [`Follower::wait`].
+/// A subscription to one job's records. Never blocks, except in [`JobSubscription::wait`].
 pub struct Follower {
     job: JobUuid,
-    /// The scheduler does not count it as a command of the job, and does not ask it to merge.
+    /// If true, the scheduler does not count this client as one of the job's commands, and does not ask it to merge.
     is_passive: bool,
-    /// Times in decisions stay on the scheduler's axis.
+    /// If true, times in records stay on the scheduler's axis.
     keeps_times: bool,
     link: Link,
-    /// The number of the last request to follow the job again.
+    /// The id of the last request to subscribe again.
     attach_request: Option<u64>,
     pending: VecDeque<Pending>,
-    /// The last decision that came, the last one on disk, and the last one that was given out.
+    /// The sequence numbers of the last record received, the last durable one, and the last one delivered.
     received_seq: u64,
     durable_seq: u64,
     given_seq: u64,
@@ -174,7 +177,7 @@ impl Follower {
         Ok(follower)
     }
 
-    /// Sends and receives what is possible, and dials a lost scheduler when that is due.
+    /// Sends and receives without blocking, reconnects when that is due, and returns the new updates.
     pub fn turn(&mut self) -> Vec<Update> {
         if self.link.redial(&mut self.updates) {
             self.clock.on_connected();
@@ -198,14 +201,14 @@ impl Follower {
         }));
     }
 
-    /// From here on the scheduler counts this as a command of the job, and may ask it to merge.
+    /// Makes the scheduler count this client as one of the job's commands, so that it may be asked to merge.
     pub fn offer_merge(&mut self) {
         if std::mem::take(&mut self.is_passive) && self.link.is_connected() {
             self.attach_again();
         }
     }
 
-    /// Queues a message, which gets a new request number. It is sent on the next connection if this one is lost.
+    /// Queues a message with a new request id. If this connection is lost, it is sent on the next.
     pub fn send(&mut self, message: impl FnOnce(u64) -> FromClient) {
         self.link.send(message);
     }
@@ -223,26 +226,26 @@ impl Follower {
         });
     }
 
-    /// Sends queued messages, as far as possible.
+    /// Sends queued messages, as far as possible without blocking.
     pub fn flush(&mut self) {
         self.updates.extend(self.link.flush().map(Update::Failed));
     }
 
-    /// The descriptor to poll, and the longest time until the next [`Follower::turn`].
+    /// Returns the descriptor to poll, and the longest time until the next [`JobSubscription::pump`].
     #[must_use]
     pub fn interest(&self) -> (PollFd<'_>, Duration) {
         (self.link.descriptor(), if self.updates.is_empty() { self.link.timeout() } else { Duration::ZERO })
     }
 
-    /// Waits until a turn is due.
+    /// Blocks until [`JobSubscription::pump`] has work to do.
     pub fn wait(&mut self) {
         self.flush();
         let (descriptor, timeout) = self.interest();
-        // Errors such as EINTR are ignored: the next turn checks what has come.
+        // Errors such as EINTR are ignored: the next `pump` checks what has arrived.
         let _ = poll(&mut [descriptor], PollTimeout::try_from(timeout).unwrap_or(PollTimeout::MAX));
     }
 
-    /// The newest version of messages that the scheduler reads; `None` while it cannot be reached.
+    /// The newest protocol version that the scheduler understands; `None` while it is unreachable.
     pub fn version(&mut self) -> Option<u16> {
         self.link.version()
     }
@@ -252,12 +255,12 @@ impl Follower {
         self.link.is_connected()
     }
 
-    /// From here on a lost scheduler is dialled for a minute, and not without a limit.
+    /// Limits reconnecting to a lost scheduler to one minute from here on.
     pub fn limit_patience(&mut self) {
         self.link.gives_up = true;
     }
 
-    /// Closes the connection, and does not dial again.
+    /// Closes the connection, and does not reconnect.
     pub fn close(&mut self) {
         self.link.close();
     }
@@ -313,7 +316,7 @@ impl Follower {
         self.updates.push(Update::State(seq, state));
     }
 
-    /// Gives out the decisions that are on disk and the reports between them, and acknowledges them.
+    /// Delivers the durable records and the reports between them, and acknowledges them.
     fn give_durable(&mut self) {
         let before = self.given_seq;
         while let Some(next) = self.pending.front() {
@@ -355,7 +358,7 @@ impl Follower {
         self.updates.extend(status.map(Update::Ended));
     }
 
-    /// The error for a decision that does not fit the job's state.
+    /// Returns the error for a record that contradicts the job's state.
     #[must_use]
     pub fn contradiction(&self, seq: u64) -> FollowError {
         FollowError::Refused(ClusterError::Contradiction { place: self.link.target.shown(), seq }.to_string())

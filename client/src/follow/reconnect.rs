@@ -1,5 +1,5 @@
-//! The connection to the scheduler while a job is followed. While it is lost, messages are queued, and the
-//! scheduler is dialled with growing pauses.
+//! A subscription's connection to the scheduler. While it is lost, messages are queued, and reconnects are tried with
+//! growing delays.
 
 use super::{FollowError, Update};
 use crate::mailbox::{LOOK_AGAIN, Mailbox};
@@ -13,42 +13,42 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Pause between two tries: the first, and the longest.
+/// The first and the longest delay between two reconnect tries.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// Shorter losses are not reported: the scheduler may just be restarting.
+/// Shorter outages are not reported: the scheduler may just be restarting.
 const REPORT_AFTER: Duration = Duration::from_secs(2);
-/// One of several schedulers is asked for a sign of life after this time without a message.
+/// With several schedulers, the leader is pinged after this time without a message.
 const QUIET_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 struct Outage {
     since: Instant,
     why: String,
-    /// When the scheduler is dialled next; `None` while it is being dialled.
+    /// When to try connecting next; `None` while a try is under way.
     next_dial: Option<Instant>,
     pause: Duration,
-    /// When it is to be reported; `None` until a search among several schedulers has found the reason.
+    /// When to report the outage; `None` until a search among several schedulers has found the reason.
     report_at: Option<Instant>,
     is_reported: bool,
 }
 
-/// The connection, or the state of its loss.
+/// A connection to the scheduler that reconnects by itself, with the state of the current outage.
 pub(super) struct Link {
     pub target: Arc<Target>,
-    /// Whether an outage may last for [`PATIENCE`] only.
+    /// Whether reconnecting is abandoned after [`REQUEST_RETRY_TIMEOUT`].
     pub gives_up: bool,
     connection: Option<Connection>,
     outage: Option<Outage>,
     dialled: Mailbox<Result<Connection, ClusterError>>,
     unsent: VecDeque<FromClient>,
-    /// Stops and signals that were sent and not answered, with their numbers.
+    /// Stop and signal requests that were sent but not answered, with their ids.
     unanswered: Vec<(u64, FromClient)>,
-    /// The last horizon that was sent: its job and its time.
+    /// The job and the deadline of the last `Horizon` message sent.
     horizon: Option<(JobUuid, Instant)>,
-    /// When to ask for a sign of life; `None` with one scheduler, and while the answer is awaited.
+    /// When to ping the scheduler; `None` with a single scheduler, and while a ping is unanswered.
     ping_at: Option<Instant>,
-    /// Counts over all connections, because queued messages outlive theirs.
+    /// The last request id. It counts across connections, because queued messages outlive them.
     last_request: u64,
 }
 
@@ -86,7 +86,7 @@ impl Link {
         self.unsent.push_back(message(self.last_request));
     }
 
-    /// Queues a message before all others; gives its number.
+    /// Queues a message ahead of all others, and returns its request id.
     pub fn send_first(&mut self, message: impl FnOnce(u64) -> FromClient) -> u64 {
         self.last_request += 1;
         self.unsent.push_front(message(self.last_request));
@@ -126,13 +126,13 @@ impl Link {
             return self.on_lost(error);
         }
         self.ping_at.take_if(|due| *due <= Instant::now())?;
-        // No job has this number, so the answer is empty.
+        // The ping: no job has this number, so the answer is empty.
         self.send(|request| FromClient::ListJobs { request, ids: vec![u64::MAX], ended: false });
         self.connection.as_mut()?.await_answer();
         self.flush()
     }
 
-    /// Queues again what the lost scheduler may not have got, if that is safe.
+    /// Requeues the messages that the lost scheduler may have missed, where that is safe.
     fn repeat_orders(&mut self, updates: &mut Vec<Update>) {
         if let Some((job, at)) = self.horizon.take() {
             let left_ns =
@@ -170,7 +170,7 @@ impl Link {
         None
     }
 
-    /// Does what is due in an outage; gives whether there is a new connection.
+    /// Does the work that is due during an outage. Returns whether there is a new connection.
     pub fn redial(&mut self, updates: &mut Vec<Update>) -> bool {
         let mut dialled = Vec::new();
         self.dialled.drain(&mut dialled);
@@ -227,7 +227,7 @@ impl Link {
         }
     }
 
-    /// Time until the next deadline.
+    /// Returns the time until the next deadline.
     pub fn timeout(&self) -> Duration {
         let dues = self
             .outage

@@ -1,4 +1,4 @@
-//! The follower's side of the thread that fetches all nodes' output (`reader.rs`): commands and messages.
+//! The handle of the thread that fetches the output of all nodes (`reader.rs`), with its commands and events.
 
 mod node;
 mod owed;
@@ -23,70 +23,70 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 
 pub enum Command {
-    /// The scheduler's current data of a node, if it is one of the job's.
+    /// Updates a node's row from the scheduler. Ignored unless the node is one of the job's.
     Node(NodeRow),
-    /// A node that may have output from before this command attached.
+    /// Asks a node for output from before this client attached.
     Ask(NodeRow),
     /// An attempt was launched on a node.
     Runs(NodeRow, Key),
-    /// Records were skipped: the job's nodes, and what has happened meanwhile.
+    /// Records were skipped. Carries the job's nodes, and what happened meanwhile.
     Skipped(Vec<NodeRow>, Vec<SkippedEvent>),
     /// An attempt on a node has run and ended by itself.
     Ended(u32, Key),
-    /// Nothing is expected of an attempt on a node.
+    /// No output is expected from an attempt on a node.
     Void(u32, Key),
-    /// A node's connection is begun, or why it is not.
+    /// The result of connecting to a node.
     Dialled(u32, Result<Box<Stream>, Unreached>),
-    /// A piece of input for a node's rank.
+    /// Sends a piece of standard input to a rank on a node.
     Send(u32, Box<ToStarter>),
-    /// The job has ended: remaining output is fetched, then nothing more comes.
+    /// The job has ended: the remaining output is fetched, and then the thread ends.
     JobEnded,
-    /// The scheduler is gone: it is unknown which nodes live.
+    /// The scheduler is gone, so it is unknown which nodes are alive.
     Blind,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Told {
-    /// A rank takes more input.
+    /// A rank is ready for more standard input.
     Wants {
         node: u32,
         subtask: SubtaskId,
         attempt: Attempt,
-        /// Bytes it was sent so far.
+        /// The number of bytes sent to the rank so far.
         at: u64,
-        /// How many it takes now.
+        /// The number of bytes that the rank accepts now.
         room: u32,
     },
-    /// Output of these nodes is lost or cannot be fetched: their names with addresses, and what is known of it.
+    /// Output of these nodes is lost or cannot be fetched. Each comes with its name and address.
     Missed(Vec<(String, Missing)>),
-    /// No node has given the output of this many attempts that have failed while records were skipped.
+    /// No node delivered the output of this many attempts, which failed while records were skipped.
     MissedFailures(usize),
-    /// The job has ended, and these nodes have not given all output yet.
+    /// The job has ended, but these nodes have not delivered all output yet.
     Waits(Vec<String>),
-    /// While the job runs: this node cannot be reached, and why.
+    /// A node is unreachable while the job runs: its name, and the reason.
     Unreached(String, String),
-    /// Another command has attached to the job, and gets the output.
+    /// Another client has attached to the job, and gets its output.
     Elsewhere,
     /// Nodes are reached through the relay at this address, because they cannot be reached directly.
     Relayed(String),
 }
 
-/// What the thread has to know of the job.
+/// What the output thread needs to know about the job.
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
     pub job: JobUuid,
-    /// How many output streams of each attempt come here.
+    /// How many output streams of each attempt are sent to this client.
     pub streams: i8,
     /// Whether ranks may ask for standard input.
     pub has_input: bool,
-    /// Whether subtasks share processes, one a rank.
+    /// Whether the job is a gang, whose subtasks share one process per rank.
     pub is_gang: bool,
-    /// How many nodes may be connected to at the same time.
+    /// The maximum number of simultaneous node connections.
     pub room: usize,
-    /// Whether this command has submitted the job. If not, it does not miss what was fetched before it came.
+    /// Whether this client submitted the job. If not, output fetched before it attached is not reported as missing.
     pub has_submitted: bool,
-    /// Whether the job has a directory to continue from. A node may then still have the starter of an earlier
-    /// run, whose output an earlier command has taken.
+    /// Whether the job has a directory to resume from. A node may then still have the starter of an earlier run, whose
+    /// output an earlier client took.
     pub may_have_run_before: bool,
 }
 
@@ -100,16 +100,16 @@ impl Plan {
     }
 }
 
-/// The way to the thread.
+/// The handle of the thread that fetches a job's output from its nodes.
 #[derive(Clone)]
 pub struct Streams(Mailbox<Command>, Plan);
 
 impl Streams {
-    /// Starts the thread: what ranks write goes into `console`, which is closed when the job has ended and
-    /// all output has come.
+    /// Starts the thread. It writes the ranks' output into `console`, and closes that when the job has ended and all
+    /// output has arrived.
     ///
     /// # Errors
-    /// When there is no thread or descriptor to be had.
+    /// Fails if a thread or a descriptor cannot be created.
     pub fn start(
         reach: Arc<dyn Reach>,
         plan: Plan,
@@ -124,7 +124,7 @@ impl Streams {
         Ok(Self(commands, plan))
     }
 
-    /// Passes on the scheduler's current data of a node.
+    /// Passes on a node's current row from the scheduler.
     pub fn node(&self, row: &NodeRow) {
         self.0.push(Command::Node(row.clone()));
     }
@@ -134,23 +134,23 @@ impl Streams {
         self.0.push(Command::Ask(row.clone()));
     }
 
-    /// An attempt was launched on this node.
+    /// Reports that an attempt was launched on this node.
     pub fn launched(&self, row: NodeRow, lane: Lane) {
         self.0.push(Command::Runs(row, self.1.key_of(lane)));
     }
 
-    /// The job has got a state in the place of the records since `before`.
+    /// Reports that a state snapshot replaced the records since `before`.
     pub fn skipped(&self, before: &Durable, job: &Replica) {
         let rows = job.durable().nodes.iter().map(|number| job.node_or_stand_in(*number)).collect();
         self.0.push(Command::Skipped(rows, skipped::between(before, job.durable())));
     }
 
-    /// An attempt has run and ended by itself.
+    /// Reports that an attempt has run and ended by itself.
     pub fn ended(&self, lane: Lane) {
         self.0.push(Command::Ended(lane.node, self.1.key_of(lane)));
     }
 
-    /// An attempt never ran, or is repeated because its starter or node is lost.
+    /// Reports that an attempt never ran, or is repeated because its starter or node is lost.
     pub fn void(&self, lane: Lane) {
         self.0.push(Command::Void(lane.node, self.1.key_of(lane)));
     }
@@ -163,7 +163,7 @@ impl Streams {
         self.0.push(Command::JobEnded);
     }
 
-    /// The scheduler cannot be asked any more which nodes live.
+    /// Reports that the scheduler can no longer be asked which nodes are alive.
     pub fn blind(&self) {
         self.0.push(Command::Blind);
     }

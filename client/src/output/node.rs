@@ -1,4 +1,4 @@
-//! One node of a followed job: its connection, and the output that it still has.
+//! One node of a subscribed job: its connection, and the output that it still has.
 
 use super::Plan;
 use super::owed::Owed;
@@ -7,14 +7,14 @@ use dc_model::cluster::{NodeRow, NodeState};
 use dc_model::wire::OutputAt;
 use std::time::{Duration, Instant};
 
-/// Pause between two tries to reach a node: the first, and the longest.
+/// The first and the longest delay between two tries to reach a node.
 pub const AGAIN_MIN: Duration = Duration::from_millis(20);
 const AGAIN_MAX: Duration = Duration::from_secs(2);
-/// A node that talks to the scheduler, but cannot be reached from here for this long, is given up.
+/// A node that the scheduler can reach, but this client cannot for this long, is abandoned.
 const UNREACHED: Duration = Duration::from_secs(10);
-/// How long after the job's end a node is tried again that could not be reached before.
+/// How long after the job's end an unreachable node is still retried.
 const LAST_TRIES: Duration = Duration::from_secs(2);
-/// A lost node that is still connected has sent all it can when nothing comes for this long.
+/// A lost node that is still connected counts as drained after this time of silence.
 const SILENT: Duration = Duration::from_secs(1);
 
 pub enum Way {
@@ -29,53 +29,53 @@ pub enum Way {
     },
 }
 
-/// What a node still has after the job's end.
+/// The output that a node still has after the job's end.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Left {
     Nothing,
     More,
-    /// Output may be missing, and will not come.
+    /// Output may be missing, and will not arrive.
     Lost(Missing),
 }
 
-/// Missing output.
+/// Describes a node's missing output.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Missing {
     pub why: String,
-    /// The node lives and keeps the output, but cannot be reached from here.
+    /// The node is alive and still has the output, but this client cannot reach it.
     pub is_kept: bool,
     /// Output is missing for certain.
     pub is_certain: bool,
 }
 
 pub struct Node {
-    /// The scheduler's data of the node.
+    /// The node's row from the scheduler.
     pub row: NodeRow,
     pub way: Way,
-    /// The position up to which everything was taken.
+    /// The position up to which all output was received.
     pub have: Option<OutputAt>,
-    /// The acknowledgement of `have` may have been lost with a connection, and the starter waits for it.
+    /// The acknowledgement of `received_up_to` may have been lost with a connection, and the starter waits for it.
     pub is_unacknowledged: bool,
-    /// Output that its ranks still owe.
+    /// The output that is still expected from the node's ranks.
     pub owed: Owed,
-    /// It may have output from before this command attached.
+    /// The node may have output from before this client attached.
     pub is_asked: bool,
-    /// It says, after the job's end, that it has nothing more.
+    /// After the job's end, the node has reported that it has no more output.
     pub has_nothing: bool,
-    /// Another command gets its output.
+    /// Another client gets the node's output.
     pub is_elsewhere: bool,
-    /// All further output is this command's: it has begun the job, or was attached to this node before.
+    /// All further output belongs to this client, because it submitted the job or was attached to this node before.
     pub expects_all: bool,
-    /// Another command has got output that this one expected.
+    /// Another client got output that this one expected.
     pub has_gap: bool,
-    /// Its release does not say what was fetched before this command attached.
+    /// The node's release does not report what was fetched before this client attached.
     pub is_unaccountable: bool,
     has_submitted: bool,
-    /// When it is tried again.
+    /// When to try connecting again.
     pub again_at: Instant,
-    /// The pause before the try after that.
+    /// The retry delay after the next failure.
     pub pause: Duration,
-    /// Since when every try fails, and why the last one did.
+    /// Since when every try has failed, and the last error.
     pub failing: Option<(Instant, String)>,
     has_told_failing: bool,
 }
@@ -102,10 +102,10 @@ impl Node {
         }
     }
 
-    /// Takes in the scheduler's current data of the node.
+    /// Updates the node's row from the scheduler.
     pub fn on_row(&mut self, row: NodeRow) {
         if row.address != self.row.address {
-            // Its dcd was started again.
+            // A new address means that the node's dcd has restarted.
             (self.failing, self.pause) = (None, AGAIN_MIN);
         }
         self.row = row;
@@ -130,8 +130,8 @@ impl Node {
         matches!(self.way, Way::Down) && self.again_at <= now
     }
 
-    /// The connection failed, and is tried again later; `is_slow`: the node accepts connections, but does not
-    /// answer in time.
+    /// Handles a failed connection, and schedules a retry. `is_slow` means that the node accepts connections but does
+    /// not answer in time.
     pub fn lose(&mut self, why: &str, is_slow: bool, now: Instant) {
         self.way = Way::Down;
         self.is_unacknowledged = self.have.is_some();
@@ -141,7 +141,7 @@ impl Node {
         self.failing = (!is_slow).then(|| (since, why.to_owned()));
     }
 
-    /// Closes the connection without an error, for another node's sake or for good.
+    /// Closes the connection without an error, to make room for another node or for good.
     pub fn close(&mut self, now: Instant) {
         if let Way::Up { stream, .. } = std::mem::replace(&mut self.way, Way::Down) {
             stream.close();
@@ -150,7 +150,7 @@ impl Node {
         self.again_at = now;
     }
 
-    /// The job has ended on all nodes.
+    /// Notifies the node that the job has ended everywhere.
     pub fn on_job_ended(&mut self, now: Instant) {
         (self.again_at, self.pause) = (now, AGAIN_MIN);
         if let Way::Up { stream, .. } = &mut self.way
@@ -160,7 +160,7 @@ impl Node {
         }
     }
 
-    /// Why the node cannot be reached while the job runs; given once.
+    /// Returns, only once, why the node is unreachable while the job runs.
     pub fn take_news_of_failing(&mut self, now: Instant) -> Option<String> {
         let (since, why) = self.failing.as_ref()?;
         let is_news = !self.has_told_failing && *since + UNREACHED <= now && self.owed.waits();
@@ -169,12 +169,13 @@ impl Node {
     }
 
     fn lost(&self, why: &str, is_kept: bool) -> Left {
-        // An earlier command may have shown it.
+        // Unless this client submitted the job, an earlier one may have shown the output.
         let is_certain = self.has_submitted && self.owed.misses() && !self.is_elsewhere;
         Left::Lost(Missing { why: why.to_owned(), is_kept, is_certain })
     }
 
-    /// What the node still has. The job ended at `ended`; `is_blind`: it is unknown which nodes live.
+    /// Returns what output the node still has. The job ended at `ended`. If the scheduler is gone, it is unknown which
+    /// nodes are alive.
     pub fn left(&self, ended: Instant, is_blind: bool, now: Instant) -> Left {
         match self.left_on_node(ended, is_blind, now) {
             Left::Nothing if self.has_gap || self.is_elsewhere && self.owed.waits() => {

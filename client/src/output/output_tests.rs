@@ -1,5 +1,5 @@
-//! Output of nodes: nothing lost, nothing twice, whatever happens to connections and nodes. The nodes are
-//! fakes that speak as a dcd does.
+//! Tests that node output is neither lost nor duplicated, whatever happens to connections and nodes. The nodes are
+//! fakes that speak dcd's protocol.
 
 use super::*;
 use crate::nodes::Unreached;
@@ -28,7 +28,7 @@ struct FakeNode {
 }
 
 impl FakeNode {
-    /// dcrun's next message; `None`: it has closed the connection.
+    /// Receives dcrun's next message. Returns `None` if dcrun has closed the connection.
     fn hear(&mut self) -> Option<FromPeer> {
         let end = Instant::now() + DEADLINE;
         loop {
@@ -51,7 +51,7 @@ impl FakeNode {
         }
     }
 
-    /// The position up to which dcrun has everything.
+    /// Receives the attach request, and returns the position up to which dcrun has all output.
     fn attached(&mut self) -> Option<OutputAt> {
         match self.hear() {
             Some(FromPeer::Attach { have, .. }) => have,
@@ -69,7 +69,7 @@ impl FakeNode {
         self.say(&ToPeer::From(OutputAt { starter_inc: 9, offset }));
     }
 
-    /// Output of subtask 0.
+    /// Sends output of subtask 0.
     fn print(&mut self, text: &str, last: bool) {
         let (subtask, attempt, rank) = (SubtaskId(0), Attempt(1), Rank(0));
         let bytes = text.as_bytes().to_vec();
@@ -167,7 +167,7 @@ fn lane(node: u32) -> Lane {
     Lane { subtask: SubtaskId(0), attempt: Attempt(1), rank: Rank(0), node }
 }
 
-/// The next text that the console would show; `None`: no more comes.
+/// Returns the next text that the console would show, or `None` at the end.
 fn shown(console: &mut UnixStream) -> Option<String> {
     let mut frames = FrameBuffer::default();
     loop {
@@ -219,7 +219,7 @@ fn a_silent_node_is_waited_for_after_the_jobs_end() {
     let mut node = wait(&stage.made);
     stage.streams.ended(lane(1));
     stage.streams.job_ended();
-    // For longer than any guess would last: until the user is told.
+    // Keep the node silent until the user is told of the wait.
     assert_eq!(wait(&stage.told), Told::Waits(vec!["n1 (host1:7701)".to_owned()]));
     assert_eq!(node.attached(), None);
     node.from(0);
@@ -285,7 +285,7 @@ fn nodes_take_turns_where_descriptors_are_few() {
     (0..nodes).for_each(|number| stage.streams.launched(row(number), lane(number)));
     let mut others = BTreeMap::new();
     let mut left: BTreeSet<u32> = (0..nodes).collect();
-    // Each node gives its line on its second connection at the earliest, so that all have to wait for their turns.
+    // Each node sends its line on its second connection at the earliest, so that all have to wait for their turns.
     while !left.is_empty() {
         let mut node = wait(&stage.made);
         let number = node.number;
@@ -317,7 +317,7 @@ fn another_dcrun_that_attaches_gets_the_output() {
     assert!(missed(&stage).why.contains("another dcrun"));
 }
 
-/// What is missing of the only node.
+/// Returns the missing output reported for the only node.
 fn missed(stage: &Stage) -> Missing {
     let Told::Missed(mut nodes) = wait(&stage.told) else { panic!("it was to be missed") };
     nodes.remove(0).1
@@ -419,7 +419,7 @@ fn a_console_that_does_not_read_holds_up_the_nodes_and_bounds_the_memory() {
     node.attached();
     node.from(0);
     let line = format!("{}\n", "x".repeat(60_000));
-    // Until nothing more is taken for a while.
+    // Send until nothing more is accepted for a while.
     let (mut since, mut sent) = (Instant::now(), 0);
     while since.elapsed() < Duration::from_millis(500) {
         if !node.conn.want_write() {

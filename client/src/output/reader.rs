@@ -1,10 +1,9 @@
-//! The thread of the streams: copies what the ranks of all nodes write into the one socket that the console
-//! reads. A console that does not read blocks this thread, then the nodes, then the ranks, but never the
-//! follower. Output that was handed over is acknowledged; a new connection continues after it, so that
-//! nothing is shown twice.
+//! The output thread: copies what the ranks of all nodes write into the one socket that the console reads. A console
+//! that does not read blocks this thread, then the nodes, then the ranks, but never the job subscription. Output is
+//! acknowledged once handed over, and a new connection resumes after it, so nothing is shown twice.
 //!
-//! After the job's end the thread waits until every stream has ended, or its node says that it has nothing
-//! more. A silent node is waited for as long as the scheduler says that it lives.
+//! After the job's end the thread waits until every stream has ended, or its node reports that it has nothing more. A
+//! silent node is awaited as long as the scheduler says that it is alive.
 
 use super::node::{AGAIN_MIN, Left, Node, Way};
 use super::owed::Key;
@@ -24,17 +23,17 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Output that may be queued for the console; above this, nodes are not read.
+/// The limit on output queued for the console. Above it, nodes are not read.
 const UNSHOWN_BYTES_MAX: usize = 256 << 10;
-/// How much one node may add before the next one is read.
+/// How many bytes one node may add before the next one is read.
 const TURN_BYTES: usize = 64 << 10;
-/// Threads that connect to nodes at the same time.
+/// The maximum number of threads that connect to nodes at the same time.
 const DIALS_MAX: usize = 64;
-/// With fewer descriptors than nodes, each connection is kept this long, then another node has its turn.
+/// With fewer descriptors than nodes, how long each connection is kept before another node has its turn.
 const TURN: Duration = Duration::from_millis(300);
-/// How long after the job's end the user is told for which nodes dcrun waits.
+/// How long after the job's end the user is told which nodes dcrun is waiting for.
 const WAITS: Duration = Duration::from_secs(3);
-/// When all output has come: the longest wait for nodes to learn of that.
+/// After all output has arrived, the longest wait for nodes to get the acknowledgement.
 const GOODBYE: Duration = Duration::from_millis(300);
 /// How often timeouts are checked after the job's end.
 const TICK: Duration = Duration::from_millis(50);
@@ -42,20 +41,20 @@ const TICK: Duration = Duration::from_millis(50);
 pub struct Reader<F> {
     reach: Arc<dyn Reach>,
     plan: Plan,
-    /// Closed when nobody reads it.
+    /// The socket to the console; `None` once its reader has gone.
     console: Option<UnixStream>,
     /// Output that the console has not taken yet.
     unshown: Vec<u8>,
     told: F,
     commands: Mailbox<Command>,
     nodes: BTreeMap<u32, Node>,
-    /// Ranks of a gang whose launch was reported: their other subtasks have no streams.
+    /// The ranks of a gang whose launch was reported. Their other subtasks have no streams.
     gang: BTreeSet<Key>,
     /// Failed attempts whose launches were skipped, counted by subtask.
     skipped_failures: BTreeMap<SubtaskId, usize>,
-    /// The node that is read first.
+    /// The node to read first in the next round.
     next: u32,
-    /// There are more nodes than descriptors.
+    /// Whether there are more nodes than descriptors.
     is_crowded: bool,
     is_blind: bool,
     has_told_waits: bool,
@@ -64,7 +63,7 @@ pub struct Reader<F> {
 }
 
 impl<F: Fn(Told)> Reader<F> {
-    /// The ranks' output goes into `console`, which never blocks.
+    /// Creates the reader. The ranks' output goes into `console`, which must be non-blocking.
     pub fn new(
         reach: Arc<dyn Reach>,
         plan: Plan,
@@ -91,7 +90,7 @@ impl<F: Fn(Told)> Reader<F> {
         }
     }
 
-    /// Runs until the job has ended and all output has come.
+    /// Runs until the job has ended and all output has arrived.
     pub fn run(mut self) {
         let mut commands = Vec::new();
         loop {
@@ -100,7 +99,7 @@ impl<F: Fn(Told)> Reader<F> {
             self.show();
             self.dial();
             if self.is_over() {
-                // Closing acknowledges what was taken.
+                // Closing a connection acknowledges the output received.
                 self.nodes.values_mut().for_each(|node| node.close(Instant::now()));
                 return;
             }
@@ -133,7 +132,7 @@ impl<F: Fn(Told)> Reader<F> {
                 let Some(node) = self.nodes.get_mut(&id) else { return };
                 match result {
                     Ok(mut stream) => {
-                        // Not connected yet, so that nothing is said and nothing fails.
+                        // The stream is not up yet, so this sends nothing and cannot fail.
                         let _ = has_ended.then(|| stream.job_ended());
                         node.way = Way::Up { stream, since: now, heard: now };
                     }
@@ -177,7 +176,7 @@ impl<F: Fn(Told)> Reader<F> {
         }
     }
 
-    /// The number of failed attempts whose launches were skipped, and whose output no node has given.
+    /// Counts the failed attempts whose launches were skipped and whose output no node has delivered.
     fn count_missed_failures(&self) -> usize {
         if self.plan.streams == 0 || self.nodes.values().any(|node| node.is_unaccountable) {
             return 0;
@@ -234,11 +233,11 @@ impl<F: Fn(Told)> Reader<F> {
         }
     }
 
-    /// Closes a connection that is not needed, or has had its turn. Gives whether there was one.
+    /// Closes a connection that is not needed or has had its turn. Returns whether there was one.
     fn make_room(&mut self, now: Instant) -> bool {
         let since = |node: &Node| match &node.way {
             Way::Up { since, .. } if !node.is_wanted() => Some((false, *since)),
-            // A node that does not answer keeps its turn until that takes too long.
+            // A node that has not answered yet keeps its connection until that times out.
             Way::Up { since, stream, .. } if stream.is_up() && *since + TURN <= now => Some((true, *since)),
             _ => None,
         };
@@ -248,7 +247,8 @@ impl<F: Fn(Told)> Reader<F> {
         true
     }
 
-    /// Whether all output has come, or never will; then the console's socket is closed.
+    /// Whether all output has arrived or never will, so that the console's socket can be closed. Also reports delays
+    /// and losses.
     fn is_over(&mut self) -> bool {
         let now = Instant::now();
         let Some(ended) = self.ended else {
@@ -285,7 +285,7 @@ impl<F: Fn(Told)> Reader<F> {
         true
     }
 
-    /// Writes to the console as much as it takes.
+    /// Writes as much queued output as the console accepts.
     fn show(&mut self) {
         while !self.unshown.is_empty() {
             let Some(console) = &mut self.console else { return self.unshown.clear() };
@@ -298,7 +298,7 @@ impl<F: Fn(Told)> Reader<F> {
         }
     }
 
-    /// Waits until something is to be done. Gives what each connection is ready for.
+    /// Waits until there is work. Returns the poll events of each node's connection.
     fn wait(&self) -> BTreeMap<u32, PollFlags> {
         let mut fds = vec![PollFd::new(self.commands.as_fd(), PollFlags::POLLIN)];
         if let Some(console) = self.console.as_ref().filter(|_| !self.unshown.is_empty()) {
@@ -327,7 +327,7 @@ impl<F: Fn(Told)> Reader<F> {
         ids.into_iter().zip(flags).collect()
     }
 
-    /// Serves the connections, and takes what has come, each node in its turn.
+    /// Serves the connections and reads their output, round-robin.
     fn serve(&mut self, ready: &BTreeMap<u32, PollFlags>) {
         let (before, after): (Vec<u32>, Vec<u32>) = ready.keys().partition(|id| **id < self.next);
         for id in after.into_iter().chain(before) {
@@ -343,7 +343,7 @@ impl<F: Fn(Told)> Reader<F> {
                 *heard = now;
             }
             let served = stream.on_ready(flags);
-            // Output that came before an error is taken, too.
+            // Output that arrived before an error is read too.
             let taken = self.take(id);
             let Some(node) = self.nodes.get_mut(&id) else { continue };
             if let Err(error) = served.and(taken) {

@@ -1,19 +1,19 @@
-//! What has become of a job's attempts between two of its states, for a follower that gets a state in the place of
-//! the records between them. A state has only the last attempt of each subtask, and the number of its failures.
+//! Reconstructs what happened to a job's attempts between two states, for a subscriber that gets a snapshot in place of
+//! the records between them. A state holds only the last attempt of each subtask, and its number of failures.
 
 use crate::replica::Lane;
 use dc_model::{Outcome, SubtaskId};
 use dcsched_core::job::{Durable, Entry, Phase};
 
-/// What a skipped record would have said of an attempt's output.
+/// What a skipped record would have reported about an attempt's output.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SkippedEvent {
     Launched(Lane),
-    /// It has run and ended by itself.
+    /// The attempt has run and ended by itself.
     Ended(Lane),
-    /// It never ran, or was given up and is repeated.
+    /// The attempt never ran, or was abandoned and is repeated.
     Void(Lane),
-    /// This many attempts before the lane's have failed, on nodes that are not known.
+    /// This many earlier attempts of the subtask have failed, on unknown nodes.
     FailedBefore(Lane, u32),
 }
 
@@ -32,7 +32,7 @@ fn of_subtask(subtask: SubtaskId, old: &Entry, new: &Entry, events: &mut Vec<Ski
     let has_succeeded = !new.is_unfinished() && new.last.is_some();
     let has_failed_last = failures > 0 && new.last.is_some_and(|outcome| !outcome.success());
     let never_ran = has_failed_last && matches!(new.last, Some(Outcome::NotLaunched { .. }));
-    // `last` of a subtask that waits or has a grant may be that of an earlier attempt.
+    // For a subtask that waits or has a grant, `last` may be the outcome of an earlier attempt.
     let was_running = old.phase == Phase::Computing;
     let has_failed = has_failed_last && (new.phase == Phase::Failed || was_running && is_same);
     failures -= u32::from(has_failed || never_ran);
@@ -67,7 +67,7 @@ mod tests {
     use super::*;
     use dc_model::{Attempt, Rank};
 
-    /// Attempt `n` is on node `n`.
+    /// Returns an entry whose attempt `n` is on node `n`.
     fn entry(phase: Phase, attempt: u32, failures: u32, last: Option<Outcome>) -> Entry {
         Entry { phase, attempt: Attempt(attempt), node: attempt, failures, last, ..Entry::new(1) }
     }

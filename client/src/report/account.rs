@@ -1,4 +1,4 @@
-//! Adds up a job's figures, record by record.
+//! Builds a job's report, record by record.
 
 use super::slowest::{Place, Times, slowest};
 use super::standing::{Fate, Standing};
@@ -8,46 +8,46 @@ use dc_model::{Rank, Record, SubtaskId};
 use dcsched_core::job::{Durable, Phase};
 use std::collections::BTreeMap;
 
-/// What the records tell of a subtask.
+/// What the records show about one subtask.
 #[derive(Clone, Copy, Debug, Default)]
 struct Seen {
-    /// How long its attempts ran, in ns.
+    /// How long all the subtask's attempts ran, in ns.
     all_ns: u64,
-    /// How long its newest measured attempt ran, in ns.
+    /// How long the newest measured attempt ran, in ns.
     ran_ns: u64,
-    /// The part of `ran_ns` that a checkpoint keeps.
+    /// The part of `ran_ns` that is saved in a checkpoint.
     kept_ns: u64,
     /// The part of `ran_ns` outside MPI; 0 if that was not measured.
     worked_ns: u64,
-    /// Where its newest attempt runs, or ran.
+    /// Where the newest attempt runs or ran.
     place: Place,
     rank: u32,
     runs: bool,
     is_measured: bool,
-    /// The attempt went on from a checkpoint.
+    /// Whether the attempt resumed from a checkpoint.
     is_partial: bool,
     is_done: bool,
 }
 
-/// The time of a subtask that one attempt has computed from its beginning.
+/// The run time of a subtask that one attempt computed from start to end.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Took {
     pub subtask: SubtaskId,
     pub rank: Rank,
     pub place: Place,
-    /// In an MPI job: its share of its rank's time outside MPI.
+    /// The run time. In an MPI job, the subtask's share of its rank's time outside MPI.
     pub ns: u64,
 }
 
-/// The totals of a job's records.
+/// Accumulates a job's records into the figures of its report.
 #[derive(Clone, Debug)]
 pub struct Account {
     /// Cells and cores, by subtask.
     needs: Vec<(u64, u32)>,
-    /// By subtask, where earlier runs have given the job times that replace its cells; else empty.
+    /// Each subtask's time from earlier runs, which replaces its cells as its cost. Empty if there are none.
     expected_ns: Vec<u64>,
     seen: Vec<Seen>,
-    /// The ranks of an MPI job wait for each other, so their run times do not show their work.
+    /// Whether this is an MPI job. Its ranks wait for each other, so their run times do not show their work.
     is_gang: bool,
     host: String,
     cores: u32,
@@ -56,11 +56,11 @@ pub struct Account {
     /// Whether the last epoch has had neither cores nor a launch.
     is_unused: bool,
     predicted_ns: Option<u64>,
-    /// Wall time of the runs before this one.
+    /// The wall time of the earlier runs.
     wall_before_ns: u64,
-    /// Wall time of this run, so far.
+    /// The wall time of this run so far.
     wall_ns: u64,
-    /// Core time that could have been used, of the runs before this one.
+    /// The core time that was available in the earlier runs.
     capacity_before_ns: u128,
     core_ns: u64,
     lost_ns: u64,
@@ -72,7 +72,7 @@ pub struct Account {
 }
 
 impl Account {
-    /// For a job that has not begun.
+    /// Creates the builder for a job that has not started.
     #[must_use]
     pub fn of(record: &JobRecord) -> Self {
         let expected_ns = record.options.expected_ns.clone();
@@ -105,7 +105,7 @@ impl Account {
         }
     }
 
-    /// Takes over from a state what its records, which are not at hand, would tell: what is done.
+    /// Takes the finished subtasks and the outcome from a state snapshot, whose records are not available.
     pub fn take_state(&mut self, state: &Durable) {
         for (seen, entry) in self.seen.iter_mut().zip(&state.entries) {
             seen.is_done = matches!(entry.phase, Phase::Computed | Phase::Merging | Phase::Completed);
@@ -113,18 +113,18 @@ impl Account {
         self.fate.take_state(state);
     }
 
-    /// Counts runs whose records are not at hand.
+    /// Counts runs whose records are not available.
     pub fn add_runs(&mut self, runs: u64) {
         self.runs += runs;
     }
 
-    /// The number of the run that begins next, from 1.
+    /// The number of the next run, counted from 1.
     #[must_use]
     pub fn next_run(&self) -> u64 {
         self.runs + u64::from(!self.is_unused)
     }
 
-    /// Adds a record. One about a subtask that the job does not have is ignored.
+    /// Adds a record. A record about a subtask that the job does not have is ignored.
     pub fn on_record(&mut self, record: &Record) {
         self.fate.on_record(record);
         self.resized.on_record(record);
@@ -134,7 +134,7 @@ impl Account {
             Record::Epoch { .. } => {
                 self.capacity_before_ns += self.capacity_ns();
                 self.wall_before_ns = self.wall_before_ns.saturating_add(std::mem::take(&mut self.wall_ns));
-                // A hand-over to a scheduler is an epoch too, but no run of its own.
+                // A hand-over to a scheduler starts an epoch too, but is not a separate run.
                 self.runs += u64::from(!std::mem::replace(&mut self.is_unused, true));
             }
             Record::Node { host, cores, usable, predicted_ns } => {
@@ -179,30 +179,30 @@ impl Account {
         }
     }
 
-    /// The job's state; the records do not tell whether it runs.
+    /// Returns the job's state and progress. The caller must say whether the job runs: the records do not show that.
     #[must_use]
     pub fn standing(&self, is_running: bool) -> Standing {
         self.fate.standing(is_running, self.done(), self.needs.len() as u64)
     }
 
-    /// Subtasks done, and those that cost nothing.
+    /// Counts the subtasks that are done or have no cells.
     fn done(&self) -> u64 {
         self.needs.iter().zip(&self.seen).filter(|(need, seen)| need.0 == 0 || seen.is_done).count() as u64
     }
 
-    /// Whether attempts have ended and nothing was measured: the job was run by a dc that did not keep times.
+    /// Whether attempts have ended without any measurement, because an old version of dc ran the job.
     #[must_use]
     pub fn is_of_old(&self) -> bool {
         let is_any = self.attempts_lost > 0 || self.seen.iter().any(|seen| seen.is_done);
         is_any && !self.is_measured()
     }
 
-    /// Whether times are kept: an epoch that keeps them begins with a record of its node.
+    /// Whether times are recorded. An epoch that records them starts with a record of its node.
     fn is_measured(&self) -> bool {
         self.usable > 0 || self.seen.iter().any(|seen| seen.is_measured)
     }
 
-    /// The report; `None` before the first attempt has ended.
+    /// Returns the report, or `None` before the first attempt has ended.
     #[must_use]
     pub fn report(&self) -> Option<Report> {
         let is_any = self.seen.iter().any(|seen| seen.is_measured) || self.attempts_lost > 0;
@@ -248,20 +248,20 @@ impl Account {
         })
     }
 
-    /// How long ranks ran in all, in ns, each core counted.
+    /// The total core time of all ranks, in ns.
     #[must_use]
     pub fn core_ns(&self) -> u64 {
         self.core_ns
     }
 
-    /// Whether the times of subtasks that are done show their work.
+    /// Whether the run times of finished subtasks reflect their work.
     #[must_use]
     pub fn is_work_known(&self) -> bool {
         let mut done = self.seen.iter().filter(|seen| seen.is_done && seen.is_measured).peekable();
         !self.is_gang || done.peek().is_some() && done.all(|seen| seen.worked_ns > 0)
     }
 
-    /// The times that a later run can learn from.
+    /// Returns the subtask timings that a later run can learn from.
     #[must_use]
     pub fn took(&self) -> Vec<Took> {
         let whole = self.worked().filter(|(_, seen, _)| !seen.is_partial);
@@ -270,8 +270,8 @@ impl Account {
             .collect()
     }
 
-    /// The job's wall time, and the work of the rank or core that had most; `None` if the job was interrupted or has
-    /// lost work.
+    /// Returns the job's wall time, and the work time of the busiest rank or core. `None` if the job was interrupted or
+    /// has lost work.
     #[must_use]
     pub fn spans(&self) -> Option<(u64, u64)> {
         let work_ns =
@@ -281,13 +281,13 @@ impl Account {
         for (_, seen, ns) in self.worked().filter(|_| !self.is_gang) {
             on_cores.entry(seen.place).and_modify(|sum| *sum = sum.saturating_add(ns)).or_insert(ns);
         }
-        // Ranks that share a core have more time together than the job has.
+        // Ranks that share a core can add up to more than the job's wall time.
         let alone = on_cores.into_values().filter(|ns| *ns <= self.wall_ns && self.usable <= self.cores);
         let busy_ns = self.busy_ns().chain(alone).chain([mean_ns]).max().unwrap_or(0);
         (self.runs <= 1 && self.attempts_lost == 0).then_some((self.wall_ns, busy_ns))
     }
 
-    /// The work of each rank.
+    /// Returns the work time of each rank.
     fn busy_ns(&self) -> impl Iterator<Item = u64> {
         let mut ranks: BTreeMap<u32, u64> = BTreeMap::new();
         for (_, seen, ns) in self.worked() {
@@ -296,7 +296,7 @@ impl Account {
         ranks.into_values()
     }
 
-    /// The subtasks that are done, with the time of their work if that is known.
+    /// Returns the finished subtasks with their work times, if those are known.
     fn worked(&self) -> impl Iterator<Item = (SubtaskId, &Seen, u64)> {
         let is_known = self.is_work_known();
         let all = (0..).map(SubtaskId).zip(&self.seen);
@@ -329,7 +329,7 @@ impl Account {
         ns.saturating_mul(u64::from(cores))
     }
 
-    /// An attempt ended without success. One that was granted and never launched has cost nothing.
+    /// Accounts for an attempt that ended without success. One that was granted but never launched has cost nothing.
     fn lose(&mut self, subtask: SubtaskId) {
         let Some(seen) = self.seen.get(subtask.index()).copied().filter(|seen| seen.runs) else { return };
         self.attempts_lost += 1;
@@ -346,7 +346,7 @@ impl Account {
     }
 }
 
-/// The largest value over the mean; 1 if there are none.
+/// Returns the largest value divided by the mean, or 1 if there are no values.
 fn most_over_mean(values: impl Iterator<Item = u64>) -> f64 {
     let (mut most, mut sum, mut count) = (0, 0u128, 0u32);
     for value in values {

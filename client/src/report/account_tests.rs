@@ -1,4 +1,4 @@
-//! Accounts of jobs told as records.
+//! Tests that build job reports from sequences of records.
 
 use super::*;
 use crate::report::Why;
@@ -77,7 +77,7 @@ fn runs_add_up_and_the_first_prediction_stands() {
     records.push(Record::GivenUp { subtask, attempt, why: GiveUp::Stopped });
     records.extend([Record::Epoch { epoch: 2 }, node(Some(S))]);
     records.extend(launched(0, 2, 0));
-    // This dcrun died; the next one knows that the attempt ran, but not how long.
+    // This dcrun dies. The next one knows that the attempt ran, but not for how long.
     records.extend([Record::Epoch { epoch: 3 }]);
     records.push(Record::GivenUp { subtask, attempt: Attempt(2), why: GiveUp::RunLost });
     records.extend(launched(0, 3, 0));
@@ -94,12 +94,12 @@ fn nothing_ran_nothing_to_tell() {
     assert_eq!(account(&job, &[]).report(), None);
     let mut records = vec![Record::Epoch { epoch: 1 }];
     records.push(Record::Granted { subtask: SubtaskId(0), attempt: Attempt(1) });
-    // Granted ahead, never launched: only its number is used up.
+    // Granted in advance but never launched: only the attempt's number is used up.
     let why = GiveUp::RunLost;
     records.push(Record::Epoch { epoch: 2 });
     records.push(Record::GivenUp { subtask: SubtaskId(0), attempt: Attempt(1), why });
     assert_eq!(account(&job, &records).report(), None);
-    // An old journal measured nothing.
+    // An old journal has no measurements.
     records.extend(launched(0, 2, 0));
     assert!(!account(&job, &records).is_of_old(), "nothing has ended");
     records.extend([done(0, 2), done(77, 1)]);
@@ -119,7 +119,7 @@ fn what_an_old_run_did_not_measure_is_no_time() {
     records.push(Record::GivenUp { subtask, attempt, why });
     assert_eq!(account(&subtasks, &records).report(), None, "not 0.000 s on 0 cores");
     assert!(account(&subtasks, &records).is_of_old());
-    // Resumed by a dc that measures.
+    // Resume the job with a dc that records times.
     records.extend([Record::Epoch { epoch: 2 }, node(None)]);
     records.extend(launched(1, 2, 2));
     records.extend([measured(1, 2, S, S, 0), done(1, 2)]);

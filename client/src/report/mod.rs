@@ -1,5 +1,5 @@
-//! The report of a job: predicted and actual time, balance, efficiency, lost time, slow subtasks. Added up
-//! from the records of its decisions, by the run as they are made, and by `--report` from the journal.
+//! A job's report: predicted and actual time, balance, efficiency, lost time and slow subtasks. It is built from the
+//! job's records: during the run as they are made, or by `--report` from the journal.
 
 mod account;
 mod resized;
@@ -11,40 +11,40 @@ pub use resized::Resized;
 pub use slowest::{Place, Slowest, Why};
 pub use standing::{Standing, State};
 
-/// The figures of a report.
+/// The figures of a job's report.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Report {
     pub standing: Standing,
     pub runs: u64,
-    /// Where the last of them ran.
+    /// The host of the last run.
     pub host: String,
     pub subtasks_total: u32,
     pub done: u64,
-    /// Attempts that were started again after a failure.
+    /// The number of attempts restarted after a failure.
     pub restarts: u64,
-    /// Attempts that failed or were given up.
+    /// The number of attempts that failed or were abandoned.
     pub attempts_lost: u64,
-    /// Lost attempts whose run time is unknown, because their dcrun died.
+    /// The number of lost attempts whose run time is unknown, because their dcrun died.
     pub unmeasured: u64,
-    /// From the start of each run to the end of its last rank, in ns.
+    /// The wall time in ns: from the start of each run to the end of its last rank, summed over the runs.
     pub wall_ns: u64,
     /// The wall time predicted before the first run, in ns.
     pub predicted_ns: Option<u64>,
-    /// Cost of the most expensive subtask over the mean, in cells.
+    /// The cost of the most expensive subtask divided by the mean, in cells.
     pub balance: f64,
-    /// Run time of the longest subtask over the mean, of those done. In an MPI job: of the ranks' times outside
-    /// MPI, and `None` if those were not measured.
+    /// The longest run time of a finished subtask divided by the mean. For an MPI job this uses the ranks' times
+    /// outside MPI, and is `None` if those were not measured.
     pub balance_time: Option<f64>,
-    /// Cores that could be used.
+    /// The number of cores available to the job.
     pub cores: u32,
-    /// Cores that ranks could hold at once.
+    /// The number of cores that ranks could hold at once.
     pub usable: u32,
-    /// The time that ranks held cores over the time that they could have held them. Time that was measured
-    /// inside MPI does not count as held.
+    /// The core time that ranks held, divided by the core time that they could have held. Time measured inside MPI does
+    /// not count as held.
     pub efficiency: f64,
-    /// The time that ranks held cores, in ns, each core counted.
+    /// The core time that ranks held, in ns.
     pub core_ns: u64,
-    /// The wasted part of that: of attempts that are not done, the time after their newest checkpoint.
+    /// The wasted part of `core_ns`: the time that unsuccessful attempts ran after their newest checkpoint.
     pub lost_ns: u64,
     pub resized: Resized,
     /// The subtask that took longest.

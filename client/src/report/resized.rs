@@ -1,9 +1,9 @@
-//! How the requests for memory and time have changed during a job.
+//! Tracks how a job's memory and time requests were raised while it ran.
 
 use dc_model::Record;
 use serde::Serialize;
 
-/// Also the object `resized` of the JSON report; 0 stands for no change.
+/// The changes of a job's memory and time requests; 0 means no change. Also the object `resized` of the JSON report.
 #[derive(Clone, Copy, PartialEq, Default, Debug, Serialize)]
 pub struct Resized {
     pub mem_raises: u64,

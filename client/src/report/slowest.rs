@@ -1,23 +1,23 @@
-//! The subtask that took longest, and whether it or its core was slow: its time is compared with the other
-//! subtasks' time per cell, and its core with the times of other subtasks on that core.
+//! Finds the subtask that took longest, and whether it or its core was slow. Its time is compared with the other
+//! subtasks' time per cell, and with the times of other subtasks on the same core.
 
 use dc_model::SubtaskId;
 use dcsched_core::cost::CostModel;
 
-/// From this ratio of actual to expected time on, in per mille, a subtask is slow.
+/// The ratio of actual to expected time, in per mille, from which a subtask counts as slow.
 const SLOW_PER_MILLE: u64 = 1250;
-/// How many other subtasks must have ended to expect a time.
+/// How many other subtasks must have ended before a time can be predicted.
 const OTHERS_MIN: u64 = 3;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Place {
-    /// The first of the CPUs that it was bound to.
+    /// The first of the CPUs that the attempt was bound to.
     Cpu {
-        /// The cluster's number of the node; 0 on one machine.
+        /// The node's number in the cluster; 0 for a job on one machine.
         node: u32,
         cpu: u32,
     },
-    /// The rank's lane, where it was not bound.
+    /// The attempt's rank, if it was not bound to CPUs.
     Rank(u32),
 }
 
@@ -27,30 +27,30 @@ impl Default for Place {
     }
 }
 
-/// A subtask that is done.
+/// The cost and run time of a finished subtask.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Times {
     pub subtask: SubtaskId,
     pub cells: u64,
-    /// Run time of the attempt that completed it, in ns.
+    /// The run time of the attempt that completed the subtask, in ns.
     pub ran_ns: u64,
     pub place: Place,
-    /// Whether that attempt computed all of it, without a checkpoint to go on from.
+    /// Whether that attempt computed the whole subtask, without resuming from a checkpoint.
     pub is_whole: bool,
 }
 
 /// Why the slowest subtask took as long as it did.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Why {
-    /// Its number of cells: it took less than 1.25 times the time expected from the other subtasks.
+    /// The subtask is just large: it took less than 1.25 times the time expected from the other subtasks.
     Cells,
-    /// Its core: other subtasks there were slow by at least half as much.
+    /// The core was slow: other subtasks on it were slow by at least half as much.
     Core,
-    /// The subtask itself: others on its core were not slow.
+    /// The subtask itself was slow: others on its core were not.
     Subtask,
-    /// It was slow, and no other subtask ran on its core.
+    /// The subtask was slow, and no other subtask ran on its core.
     Alone,
-    /// Too few other subtasks have ended, or it went on from a checkpoint.
+    /// Too few other subtasks have ended, or the subtask resumed from a checkpoint.
     Unknown,
 }
 
@@ -71,18 +71,17 @@ impl Why {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Slowest {
     pub subtask: SubtaskId,
-    /// How long it ran, in ns.
+    /// How long the subtask ran, in ns.
     pub ran_ns: u64,
     /// Run time expected from the other subtasks' time per cell, in ns.
     pub expected_ns: Option<u64>,
     pub place: Place,
-    /// Actual over expected time of the other subtasks on its core, in per mille.
+    /// The ratio of actual to expected time of the other subtasks on the same core, in per mille.
     pub core_per_mille: Option<u64>,
-    /// Whether it or its core was slow.
     pub why: Why,
 }
 
-/// The longest subtask, the first among equals; those that ran from the beginning are preferred.
+/// Finds the longest subtask, or the first among equals. Subtasks that did not resume from a checkpoint are preferred.
 #[must_use]
 pub fn slowest(all: &[Times]) -> Option<Slowest> {
     let key = |one: &&Times| (one.is_whole, one.ran_ns, std::cmp::Reverse(one.subtask));
@@ -103,7 +102,7 @@ pub fn slowest(all: &[Times]) -> Option<Slowest> {
         Some(own) if own < SLOW_PER_MILLE => Why::Cells,
         Some(own) => match core_per_mille {
             None => Why::Alone,
-            // At least half as slow as the subtask.
+            // The core's other subtasks were at least half as slow as this one.
             Some(core) if core.saturating_sub(1000).saturating_mul(2) >= own - 1000 => Why::Core,
             Some(_) => Why::Subtask,
         },
@@ -127,7 +126,7 @@ fn per_mille(part: u128, whole: u128) -> Option<u64> {
 mod tests {
     use super::*;
 
-    /// 20 subtasks of 1000 to 20,000 cells on 4 CPUs, 10 ns a cell.
+    /// Returns 20 subtasks of 1000 to 20,000 cells on 4 CPUs, at 10 ns per cell.
     fn even() -> Vec<Times> {
         let one = |id: u32| Times {
             subtask: SubtaskId(id),

@@ -1,23 +1,23 @@
-//! The state of a job: what became of it, and how far it got.
+//! A job's state and progress, as its records show them.
 
 use dc_model::{Record, StopReason, exit};
 use dcsched_core::job::{Durable, JobPhase, Phase};
 use serde::{Deserialize, Serialize};
 
-/// What became of a job.
+/// Whether a job is running, or how its last run ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum State {
     Running,
     Done,
-    /// It was stopped, or its dcrun died.
+    /// The job was stopped, or its dcrun died.
     Interrupted,
-    /// It has failed by itself.
+    /// The job failed by itself.
     Failed,
 }
 
 impl State {
-    /// Its word, also in JSON.
+    /// The state's name, also used in JSON.
     #[must_use]
     pub fn word(self) -> &'static str {
         match self {
@@ -29,17 +29,17 @@ impl State {
     }
 }
 
-/// What became of a job, and how far it got.
+/// A job's state, and how many of its subtasks are done or failed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Standing {
     pub state: State,
     pub done: u64,
-    /// Subtasks that failed for good in the last run.
+    /// The number of subtasks that failed for good in the last run.
     pub failed: u64,
     pub total: u64,
 }
 
-/// What the records of the last run tell of its end.
+/// Tracks how the last run ended, from its records.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Fate {
     failed: u64,

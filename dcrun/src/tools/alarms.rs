@@ -1,4 +1,4 @@
-//! `dcctl alarms`.
+//! `dcctl alarms`: lists the scheduler's active alarms.
 
 use super::columns::Column;
 use super::site::date;

@@ -1,11 +1,11 @@
-//! `--begin`: the time from which a job may begin, as sbatch takes it, in the user's time zone.
+//! Parses `--begin`, a job's earliest start time, in sbatch's formats and the user's time zone.
 
 use dc_model::cluster::Waits;
 use dc_model::{VERSION_7, timespec};
 use jiff::civil::{DateTime, Time};
 use jiff::{SignedDuration, Timestamp, ToSpan, Zoned};
 
-/// The time in ns since 1970.
+/// Parses a `--begin` value into nanoseconds since 1970.
 pub fn parse(given: &str, now: &Zoned) -> Result<u64, String> {
     let form = || {
         format!(
@@ -22,7 +22,7 @@ pub fn as_delay(given: &str, at_ns: u64) -> u64 {
     if given.starts_with("now") { at_ns.saturating_sub(now_ns()) | Waits::DELAY } else { at_ns }
 }
 
-/// A begin time in a form that a scheduler of this version knows.
+/// Converts a begin time to the form that a scheduler of this protocol version understands.
 pub fn for_version(begin_ns: u64, version: u16) -> u64 {
     let delay_ns = begin_ns.checked_sub(Waits::DELAY).filter(|_| version < VERSION_7);
     delay_ns.map_or(begin_ns, |delay_ns| now_ns().saturating_add(delay_ns))
@@ -47,7 +47,7 @@ fn read(given: &str, now: &Zoned) -> Option<Zoned> {
     };
     if let Some(clock) = clock {
         let today = now.date().to_datetime(clock).to_zoned(zone.clone()).ok()?;
-        // As with at(1), a time that has passed is tomorrow's.
+        // As with at(1), a time of day that has passed means tomorrow.
         return if today >= *now {
             Some(today)
         } else {
@@ -61,7 +61,7 @@ fn read(given: &str, now: &Zoned) -> Option<Zoned> {
     date.to_zoned(zone).ok()
 }
 
-/// A number of seconds, or with a unit: sbatch's words, or those of other times.
+/// Parses a duration into seconds: a plain number, or a number with one of sbatch's or dc's units.
 pub(super) fn seconds(span: &str) -> Option<i64> {
     let digits = span.bytes().take_while(u8::is_ascii_digit).count();
     let (number, unit) = span.split_at(digits);

@@ -1,4 +1,4 @@
-//! `dccancel`: stops jobs, or sends their ranks signals.
+//! `dccancel`: cancels jobs, or sends signals to their ranks.
 
 use super::queue::{state, states};
 use super::{Failed, NOT_ALL, Said, SchedArgs, filter};
@@ -44,10 +44,10 @@ pub struct Cli {
     sched: SchedArgs,
 }
 
-/// Runs the command; gives the exit status.
+/// Runs `dccancel` and returns its exit status.
 ///
 /// # Errors
-/// When nothing was done.
+/// Fails if no job could be cancelled or signalled.
 pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
     let (mut given, mut arrays) = (Vec::new(), Vec::new());
     for word in cli.jobs.iter().flat_map(|list| filter::items(list)) {
@@ -119,21 +119,21 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
 /// A job, or one subtask of it.
 type Target = (u64, Option<SubtaskId>);
 
-/// `7`, or `7.12`.
+/// Parses a job (`7`) or a subtask of a job (`7.12`).
 fn target(given: &str) -> Result<Target, Failed> {
     let Some((job, subtask)) = given.split_once('.') else { return Ok((filter::job(given)?, None)) };
     let subtask = subtask.parse().map_err(|_| Failed::own(format!("{} is not a subtask", shown(given))))?;
     Ok((filter::job(job)?, Some(SubtaskId(subtask))))
 }
 
-/// What was done, a line each, and what was not: each reason once, with its jobs.
+/// The result of `dccancel`: one line per success, and the failed jobs grouped by reason.
 #[derive(Default)]
 struct Done {
     lines: Vec<String>,
     not: BTreeMap<Why, Vec<u64>>,
 }
 
-/// Why nothing was done to a job.
+/// Why a job was not cancelled or signalled.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Why {
     Unknown,
@@ -156,7 +156,7 @@ impl Why {
     }
 }
 
-/// `1-3,7`.
+/// Formats numbers as ranges, such as `1-3,7`.
 pub(super) fn ranges(numbers: impl IntoIterator<Item = u64>) -> String {
     let mut ranges: Vec<(u64, u64)> = Vec::new();
     for number in numbers {
@@ -172,8 +172,8 @@ pub(super) fn ranges(numbers: impl IntoIterator<Item = u64>) -> String {
     shown.collect::<Vec<_>>().join(",")
 }
 
-/// Cancels jobs, each given with whether it has cores, so that none starts because another has ended. Gives the
-/// user it is done as, and each job's outcome.
+/// Cancels jobs in an order that keeps any of them from starting because another has ended. `jobs` maps each job to
+/// whether it has cores. Returns the acting user's uid and each job's outcome.
 pub(super) fn together(
     connection: &mut Connection,
     jobs: BTreeMap<u64, bool>,
@@ -208,7 +208,7 @@ fn cancel(
                 continue;
             }
             Cancelled::Passed => continue,
-            // It has ended since it was listed, as the user wanted.
+            // The job ended after it was listed, which is what the user wanted.
             Cancelled::Ended(_) if !is_named => continue,
             Cancelled::Ended(status) => Why::Ended(status),
             Cancelled::NotYours => Why::Refused(format!("user {uid} may not stop this job")),
@@ -236,7 +236,7 @@ fn cancel_tasks(
     Ok(())
 }
 
-/// Sends a signal to each.
+/// Sends a signal to each target.
 fn send(
     connection: &mut Connection,
     targets: Vec<Target>,

@@ -1,4 +1,4 @@
-//! `dcctl hold`, `release`, `requeue` and `update`: changes of jobs.
+//! `dcctl hold`, `release`, `requeue` and `update`: commands that change submitted jobs.
 
 use super::ctl::tell;
 use super::{Failed, Said, SchedArgs, begin, filter};
@@ -89,7 +89,7 @@ pub(super) fn check_version(connection: &mut Connection, change: &Change) -> Res
     }
 }
 
-/// Adds one KEY=VALUE; an error is one line.
+/// Parses one KEY=VALUE setting and adds it to `change`. The error is a one-line message.
 pub(super) fn read(mut change: Change, setting: &String) -> Result<Change, String> {
     const KEYS: &str = "the keys are time, begin, dependency, name, priority, queue, account, qos, reservation, constraint and licenses";
     let (key, value) =

@@ -1,15 +1,15 @@
-//! Columns by name: those there are, and those that are shown.
+//! Table columns, and their selection by name with `-o`.
 
 use super::Failed;
 use dc_spool::files::shown;
 
-/// A column of a list of `R`s.
+/// A column of a table whose rows have type `R`.
 pub struct Column<R> {
-    /// Its name with `-o`; in capitals it is the header.
+    /// The column's name for `-o`. The header is this name in capitals.
     pub name: &'static str,
     /// Numbers are aligned to the right.
     pub is_number: bool,
-    /// Its text in a row.
+    /// Formats the column's cell for a row.
     pub text: fn(&R) -> String,
 }
 
@@ -23,7 +23,7 @@ impl<R> Column<R> {
     }
 }
 
-/// The columns in `names`, in that order, separated by commas or spaces.
+/// Selects the columns listed in `names` (separated by commas or spaces), in that order.
 pub(super) fn choose<'a, R>(all: &'a [Column<R>], names: &str) -> Result<Vec<&'a Column<R>>, Failed> {
     let words = names.split([',', ' ']).filter(|word| !word.is_empty());
     let chosen = words.map(|word| {

@@ -136,10 +136,10 @@ enum Command {
     Ping,
 }
 
-/// Runs the command; gives the exit status.
+/// Runs `dcctl` and returns its exit status.
 ///
 /// # Errors
-/// When nothing was done.
+/// Fails if the subcommand had no effect.
 pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
     match cli.command {
         Command::Drain { nodes, reason } => drain(&cli.sched, said, &nodes, true, reason),
@@ -166,7 +166,7 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
         Command::Ping => {
             let mut connection = cli.sched.dial()?;
             let began = Instant::now();
-            // No job has this number, which makes the shortest answer.
+            // No job has number 0, so this query has the shortest answer.
             connection.jobs(vec![0], false, &())?;
             let ms = began.elapsed().as_secs_f64() * 1000.0;
             said.line(&format!("the scheduler at {} answers after {ms:.2} ms", connection.place()))?;
@@ -203,7 +203,7 @@ fn explain(sched: &SchedArgs, said: &mut Said<'_>, what: Vec<String>) -> Result<
     Ok(status)
 }
 
-/// Prints the scheduler's answer, line by line; a refusal is an error.
+/// Prints the scheduler's answer line by line. A refusal goes to standard error and makes the exit status nonzero.
 pub(super) fn tell(said: &mut Said<'_>, answer: Result<String, ClusterError>) -> Result<u8, Failed> {
     match answer {
         Ok(text) => {

@@ -1,4 +1,4 @@
-//! Which rows are wanted: the words of an option, checked against the known ones.
+//! Parses the options that select rows: host lists, states, users, jobs and array tasks.
 
 use super::Failed;
 use dc_model::hostlist;
@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 /// The most hosts that an option may name.
 const HOSTS_MAX: usize = 65_536;
 
-/// Hosts of lists such as `n[1-4],n9`.
+/// Expands host lists such as `n[1-4],n9`.
 pub(super) fn hosts<'a>(lists: impl IntoIterator<Item = &'a String>) -> Result<Vec<String>, Failed> {
     let mut names = Vec::new();
     for list in lists {
@@ -21,7 +21,7 @@ pub(super) fn hosts<'a>(lists: impl IntoIterator<Item = &'a String>) -> Result<V
     Ok(names)
 }
 
-/// The comma-separated words of a list, each one of `known`; `kind` is for messages.
+/// Parses a comma-separated list of states, each of which must be in `known`. `kind` is used in the error message.
 pub(super) fn words(given: &str, kind: &str, known: &[&str]) -> Result<BTreeSet<String>, Failed> {
     let mut found = BTreeSet::new();
     for word in given.split(',').filter(|word| !word.is_empty()) {
@@ -38,7 +38,7 @@ pub(super) fn words(given: &str, kind: &str, known: &[&str]) -> Result<BTreeSet<
     Ok(found)
 }
 
-/// Users by name or number, with commas between.
+/// Parses a comma-separated list of user names or uids. Returns `None` if no user filter is set.
 pub(super) fn users(given: Option<&str>, me: bool) -> Result<Option<BTreeSet<u32>>, Failed> {
     if given.is_none() && !me {
         return Ok(None);
@@ -55,13 +55,13 @@ pub(super) fn users(given: Option<&str>, me: bool) -> Result<Option<BTreeSet<u32
     Ok(Some(uids))
 }
 
-/// A user's name, where there is one.
+/// Returns a user's name, or the uid as text if the user is unknown.
 pub(super) fn user_name(uid: u32) -> String {
     let user = User::from_uid(Uid::from_raw(uid)).ok().flatten();
     user.map_or_else(|| uid.to_string(), |user| user.name)
 }
 
-/// Job numbers, with commas between.
+/// Parses a comma-separated list of job numbers.
 pub(super) fn jobs(given: &str) -> Result<Vec<u64>, Failed> {
     let words = given.split(',').filter(|word| !word.is_empty());
     words.map(job).collect()
@@ -82,14 +82,14 @@ pub(super) fn items(list: &str) -> impl Iterator<Item = &str> {
     list.split(separates).filter(|word| !word.is_empty())
 }
 
-/// Reads `12_3` and `12_[3-7]`; `None` if the word names no tasks.
+/// Parses array tasks such as `12_3` and `12_[3-7]`. Returns `None` if the word names no tasks.
 pub(super) fn tasks(word: &str) -> Result<Option<(u64, Array)>, Failed> {
     let Some((array, tasks)) = word.split_once('_') else { return Ok(None) };
     let tasks = Array::parse(tasks).map_err(|error| Failed::own(format!("{}: {error}", shown(word))))?;
     Ok(Some((job(array)?, tasks)))
 }
 
-/// A sort key: `n2` before `n10`.
+/// Returns a key that sorts `n2` before `n10`.
 pub(super) fn natural(name: &str) -> Vec<(String, u64, String)> {
     let mut key = Vec::new();
     let mut rest = name;

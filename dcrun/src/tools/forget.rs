@@ -1,4 +1,4 @@
-//! `dcctl forget`: nodes that are gone for good.
+//! `dcctl forget`: removes nodes that are permanently gone.
 
 use super::ctl::tell;
 use super::{Failed, Said, SchedArgs, filter};
@@ -11,7 +11,7 @@ pub struct Forget {
     nodes: Vec<String>,
 }
 
-/// Runs the command; gives the exit status.
+/// Runs `dcctl forget` and returns its exit status.
 pub(super) fn run(sched: &SchedArgs, said: &mut Said<'_>, given: &Forget) -> Result<u8, Failed> {
     let nodes = filter::hosts(&given.nodes)?;
     let answer = sched.dial()?.order(|request| FromClient::Forget { request, nodes });

@@ -1,4 +1,4 @@
-//! `dcinfo`: the nodes.
+//! `dcinfo`: lists the cluster's nodes.
 
 use super::columns::{Column, choose};
 use super::times::{decimal, memory, span};
@@ -95,7 +95,7 @@ const COLUMNS: &[Column<Listed>] = &[
 const USUAL: &str = "name,state,address,cores,ranks,done,heartbeats,load";
 const LONG: &str = "name,state,address,cores,ranks,done,heartbeats,load,memory,speed,silent,reason";
 
-/// Of dcinfo(1).
+/// The output of `dcinfo --json`, as dcinfo(1) documents it.
 #[derive(Serialize)]
 struct Document<'a> {
     v: u32,
@@ -151,10 +151,10 @@ impl<'a> Node<'a> {
     }
 }
 
-/// Runs the command; gives the exit status.
+/// Runs `dcinfo` and returns its exit status.
 ///
 /// # Errors
-/// When there is nothing to show.
+/// Fails if the nodes cannot be listed.
 pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
     let names = cli.list.output.as_deref().unwrap_or(if cli.long { LONG } else { USUAL });
     let columns = choose(COLUMNS, names)?;
@@ -195,7 +195,7 @@ fn json(nodes: &[Listed]) -> Result<String, Failed> {
     super::document(&Document { v: 1, nodes: nodes.iter().map(Node::of).collect() })
 }
 
-/// The totals of all nodes, in a line.
+/// Formats the summary line with the totals of all nodes.
 fn sum(nodes: &[Listed]) -> String {
     let count = |state: NodeState| nodes.iter().filter(|node| node.state == state).count();
     let states = STATES.map(|state| (count(state), state.word()));

@@ -1,4 +1,5 @@
-//! The small commands of a cluster: what they share, such as how they begin, end and fail.
+//! The cluster's client commands (dcqueue, dcbatch, dcctl and others), and their shared options, output and exit
+//! handling.
 
 pub mod acct;
 mod alarms;
@@ -37,7 +38,7 @@ use dc_model::shown::plain;
 use std::io::{self, BufWriter, Write};
 use std::process::ExitCode;
 
-/// Exit status if something that was named is not there or was not done, but the rest was.
+/// Exit status for partial success: some named items were missing or not processed.
 pub const NOT_ALL: u8 = 1;
 
 #[derive(clap::Args, Clone, Debug, Default)]
@@ -51,7 +52,7 @@ pub struct SchedArgs {
 }
 
 impl SchedArgs {
-    /// The chosen scheduler.
+    /// Returns the scheduler address chosen by the option, the environment or dc.toml.
     fn target(&self) -> Result<Target, Failed> {
         self.target_in(&Surroundings::of_environment())
     }
@@ -102,7 +103,7 @@ struct ListArgs {
     json: bool,
 }
 
-/// Runs a command: reads its arguments, works, and ends as all of them do.
+/// Parses a command's arguments, runs `work`, and turns the result into an exit code.
 fn run<C: Parser>(name: &'static str, work: impl FnOnce(C, &mut Said<'_>) -> Result<u8, Failed>) -> ExitCode {
     let cli = match dc_command::parse(name, std::env::args_os()) {
         Ok(cli) => cli,
@@ -113,7 +114,7 @@ fn run<C: Parser>(name: &'static str, work: impl FnOnce(C, &mut Said<'_>) -> Res
     dc_command::end(name, &mut out, ended)
 }
 
-/// Runs the command that this process is named after, if it is one of these.
+/// Runs the command named by `argv[0]`. Returns `None` if no command has that name.
 #[must_use]
 pub fn run_by_name() -> Option<ExitCode> {
     Some(match std::path::Path::new(&std::env::args_os().next()?).file_name()?.to_str()? {
@@ -128,25 +129,25 @@ pub fn run_by_name() -> Option<ExitCode> {
     })
 }
 
-/// Where a command writes to.
+/// A command's standard output, and the name that prefixes its error messages.
 pub struct Said<'a> {
     name: &'static str,
     out: &'a mut dyn Write,
 }
 
 impl Said<'_> {
-    /// A line to standard output.
+    /// Prints a line to standard output, with control characters escaped.
     fn line(&mut self, text: &str) -> Result<(), Failed> {
         Ok(writeln!(self.out, "{}", plain(text))?)
     }
 
-    /// Writes text to standard output as it is, at once.
+    /// Prints text to standard output unescaped, and flushes.
     fn text(&mut self, text: &str) -> Result<(), Failed> {
         self.out.write_all(text.as_bytes())?;
         Ok(self.out.flush()?)
     }
 
-    /// A line to standard error, after all earlier output.
+    /// Flushes standard output, then prints a line to standard error.
     fn complain(&mut self, text: &str) -> Result<(), Failed> {
         self.out.flush()?;
         say(self.name, text);
@@ -154,13 +155,13 @@ impl Said<'_> {
     }
 }
 
-/// A JSON document in a line.
+/// Serializes a value as one line of JSON.
 fn document(value: &impl serde::Serialize) -> Result<String, Failed> {
     let text = serde_json::to_string(value).map_err(io::Error::from)?;
     Ok(text + "\n")
 }
 
-/// `3 nodes: 2 up, 1 lost`; states of which there are none are left out.
+/// Formats a summary such as `3 nodes: 2 up, 1 lost`. States with a count of 0 are omitted.
 fn sum(what: &str, count: usize, states: &[(usize, &str)]) -> String {
     let s = if count == 1 { "" } else { "s" };
     let states = states.iter().filter(|(count, _)| *count > 0);

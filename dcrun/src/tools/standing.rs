@@ -6,14 +6,14 @@ use super::{Failed, Said, SchedArgs, document, filter, table};
 use dc_model::cluster::{QueueRow, ShareRow};
 use serde_json::{Value, json};
 
-/// A row, and its use of GPUs.
+/// A queue or fair-share row, with its GPU usage.
 struct With<R> {
     row: R,
     gpus: u64,
 }
 
 impl<R> With<R> {
-    /// An older scheduler tells no GPUs.
+    /// Pairs rows with their GPU usage, which is 0 if an older scheduler does not report it.
     fn all(rows: Vec<R>, gpus: Vec<u64>) -> Vec<Self> {
         let gpus = gpus.into_iter().chain(std::iter::repeat(0));
         rows.into_iter().zip(gpus).map(|(row, gpus)| Self { row, gpus }).collect()
@@ -54,7 +54,7 @@ pub(super) fn node_list(nodes: &[String]) -> String {
     }
 }
 
-/// The last column is that of GPUs: it is left out while none is used.
+/// Returns the columns to show. The last one, for GPUs, is omitted while no GPU is used.
 fn shown<'a, R>(columns: &'a [Column<With<R>>], rows: &[With<R>]) -> &'a [Column<With<R>>] {
     &columns[..columns.len() - usize::from(rows.iter().all(|it| it.gpus == 0))]
 }

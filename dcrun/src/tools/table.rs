@@ -1,4 +1,5 @@
-//! Rows as a table: as wide as the terminal, or as needed without one. Text from other users is escaped.
+//! Renders rows as a table that fits the terminal, or is as wide as needed without one. Text from other users is
+//! escaped.
 
 use super::columns::Column;
 use comfy_table::{CellAlignment, ColumnConstraint, ContentArrangement, Table, Width};
@@ -9,7 +10,7 @@ fn terminal_width() -> Option<u16> {
     terminal_size::terminal_size_of(std::io::stdout()).map(|(width, _)| width.0)
 }
 
-/// The table as lines, each with its end.
+/// Renders a table. Every line ends with a newline.
 #[must_use]
 pub fn draw<R>(columns: &[&Column<R>], rows: &[R], has_header: bool) -> String {
     draw_in(columns, rows, has_header, terminal_width())
@@ -37,7 +38,7 @@ fn draw_in<R>(columns: &[&Column<R>], rows: &[R], has_header: bool, width: Optio
             drawn.set_cell_alignment(CellAlignment::Right);
             drawn.set_constraint(ColumnConstraint::ContentWidth);
         } else if has_header {
-            // A header is not broken.
+            // Keep the header on one line.
             let least = u16::try_from(column.name.len() + 2).unwrap_or(u16::MAX);
             drawn.set_constraint(ColumnConstraint::LowerBoundary(Width::Fixed(least)));
         }

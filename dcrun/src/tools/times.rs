@@ -1,8 +1,8 @@
-//! Times and sizes as lists show them: clock times in local time, in JSON as RFC 3339 has them.
+//! Formats times and sizes for listings. Clock times are local in tables, and RFC 3339 in JSON.
 
 use jiff::{SignedDuration, Timestamp, tz::TimeZone};
 
-/// When the scheduler was asked, and the local time zone.
+/// The time at which the scheduler was queried, and the local time zone.
 #[derive(Clone, Debug)]
 pub struct Now {
     at: Timestamp,
@@ -10,7 +10,7 @@ pub struct Now {
 }
 
 impl Now {
-    /// Now, in the local time zone.
+    /// Returns the current time in the local time zone.
     #[must_use]
     pub fn here() -> Self {
         Self { at: Timestamp::now(), zone: TimeZone::system() }
@@ -31,25 +31,25 @@ impl Now {
         ms.and_then(|ms| self.shifted(i64::try_from(ms).ok()?))
     }
 
-    /// Clock time `ms` ago: without the date if it is today.
+    /// Formats the clock time `ms` ago, without the date if it is today.
     #[must_use]
     pub fn clock_ago(&self, ms: Option<u64>) -> String {
         self.clock(self.ago(ms))
     }
 
-    /// Clock time `ms` ahead.
+    /// Formats the clock time `ms` from now.
     #[must_use]
     pub fn clock_ahead(&self, ms: Option<u64>) -> String {
         self.clock(self.ahead(ms))
     }
 
-    /// The time `ms` ago, in JSON's format.
+    /// Formats the time `ms` ago as RFC 3339.
     #[must_use]
     pub fn rfc3339_ago(&self, ms: Option<u64>) -> Option<String> {
         self.ago(ms).map(|at| at.to_string())
     }
 
-    /// The time `ms` ahead, in JSON's format.
+    /// Formats the time `ms` from now as RFC 3339.
     #[must_use]
     pub fn rfc3339_ahead(&self, ms: Option<u64>) -> Option<String> {
         self.ahead(ms).map(|at| at.to_string())
@@ -62,7 +62,7 @@ impl Now {
         at.strftime(format).to_string()
     }
 
-    /// Clock time of this second since 1970: without the date if it is today.
+    /// Formats a Unix time as a clock time, without the date if it is today.
     #[must_use]
     pub fn clock_at(&self, unix_s: i64) -> String {
         self.clock(Timestamp::from_second(unix_s).ok())
@@ -84,7 +84,7 @@ pub(super) fn span(ms: Option<u64>) -> String {
     }
 }
 
-/// Memory with one unit, such as `62.7G`; binary units, as `--mem` takes them.
+/// Formats a memory size such as `62.7G`, in the binary units that `--mem` takes.
 pub(super) fn memory(bytes: u64) -> String {
     let units = ["K", "M", "G", "T", "P"];
     let (mut value, mut unit) = (bytes as f64 / 1024.0, 0);
@@ -95,7 +95,7 @@ pub(super) fn memory(bytes: u64) -> String {
     format!("{value:.1}{}", units.get(unit).copied().unwrap_or_default())
 }
 
-/// Hundredths or thousandths as a decimal number.
+/// Converts hundredths or thousandths to a decimal number.
 pub(super) fn decimal(value: u32, parts: u32) -> f64 {
     f64::from(value) / f64::from(parts)
 }

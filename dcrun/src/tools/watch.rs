@@ -7,7 +7,7 @@ use std::error::Error;
 use std::io::IsTerminal;
 use std::time::Duration;
 
-/// Clears a terminal, and moves to its top.
+/// The escape sequence that clears a terminal and moves the cursor to the top.
 const CLEAR: &str = "\u{1b}[H\u{1b}[2J";
 
 pub(super) fn seconds(text: &str) -> Result<Duration, String> {
@@ -16,8 +16,8 @@ pub(super) fn seconds(text: &str) -> Result<Duration, String> {
     if (0.1..=1e6).contains(&seconds) { Ok(Duration::from_secs_f64(seconds)) } else { Err(wanted()) }
 }
 
-/// Shows what `round` gives, once or repeatedly. If the scheduler is not reached, that ends only a single
-/// round; repeated ones go on.
+/// Prints the output of `round` once, or repeatedly with `--iterate`. When repeating, an unreachable scheduler fails
+/// only the current round.
 pub(super) fn show(
     args: &ListArgs,
     said: &mut Said<'_>,

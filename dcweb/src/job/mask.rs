@@ -1,4 +1,4 @@
-//! The picture of a job's domain.
+//! Renders a job's domain as a picture.
 
 use dc_model::Block;
 use dc_model::domain::{Meaning, Selection};
@@ -6,7 +6,8 @@ use dc_model::job::{DomainIdentity, DomainKind};
 
 const SIDE_MAX: u32 = 2048;
 
-/// A grey PNG with each pixel's share of effective cells; `None` if the file cannot be read or has changed.
+/// Renders a grey PNG in which each pixel shows its share of effective cells. Returns `None` if the domain file cannot
+/// be read or has changed.
 pub fn png(identity: &DomainIdentity) -> Option<Vec<u8>> {
     // Reading a pipe would block, or take another reader's data.
     std::fs::metadata(&identity.file.path).ok().filter(std::fs::Metadata::is_file)?;

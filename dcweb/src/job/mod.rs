@@ -1,4 +1,4 @@
-//! One job as it is shown, kept up to date by its records: those of a journal, or those that a scheduler sends.
+//! The displayed state of one job, kept up to date from the records of its journal or from a scheduler.
 
 mod mask;
 pub mod output;
@@ -24,42 +24,42 @@ use timeline::{Bars, Kind, Timeline, Window};
 
 const COMMAND_CHARS_MAX: usize = 2000;
 
-/// What the records tell of a subtask beyond its durable state.
+/// What the records show about a subtask beyond its durable state.
 #[derive(Clone, Copy, Debug, Default)]
 struct Seen {
-    /// The version of the view in which it last changed.
+    /// The view's version when this subtask last changed.
     changed: u64,
     lost: u32,
     ran_ms: Option<f64>,
 }
 
 pub struct View {
-    /// Without its environment.
+    /// The job's record, without its environment.
     record: JobRecord,
-    /// Its number in a cluster, and its number as a step of a script.
+    /// The job's number in a cluster, and its step number within a script.
     id: Option<u64>,
     step: u32,
     replica: Replica,
     account: Account,
     seen: Vec<Seen>,
     bars: Bars,
-    /// The machine of a local job's last run.
+    /// The host of a local job's last run.
     host: String,
-    /// The nodes that subtasks name, in the order of their first launch.
+    /// The nodes on which subtasks were launched, in the order of their first launch.
     nodes: Vec<u32>,
-    /// With `version` it makes a cursor; no other view has the same.
+    /// A random id, unique to this view. With `version` it forms a cursor.
     identity: u64,
     version: u64,
-    /// The version in which all subtasks last changed.
+    /// The last version that changed all subtasks.
     all_changed: u64,
-    /// The job has succeeded, and its last records are missing.
+    /// The job has succeeded, but its last records are missing.
     has_succeeded: bool,
     began: Instant,
     mask: OnceLock<Option<Vec<u8>>>,
     pub asked: Instant,
     /// Whether more records are expected.
     pub is_followed: bool,
-    /// Why records do not arrive.
+    /// Why no records arrive at the moment.
     pub stale: Option<String>,
 }
 
@@ -108,12 +108,12 @@ impl View {
         }
     }
 
-    /// The watcher's clock, in ms.
+    /// The time since this view was created, in ms.
     fn now(&self) -> f64 {
         self.began.elapsed().as_secs_f64() * 1000.0
     }
 
-    /// Gives whether the record fits the job's state.
+    /// Applies a record. Returns false if it contradicts the job's state.
     pub fn on_record(&mut self, record: &Record) -> bool {
         if self.replica.apply(record).is_err() {
             return false;
@@ -133,7 +133,7 @@ impl View {
             Record::Node { ref host, .. } => self.host.clone_from(host),
             Record::Launched { subtask, attempt, rank, ref cpus, node } => {
                 let cores = self.replica.spec().needs[subtask.index()].cores;
-                // A scheduler sends a record at once, except in the first batch; a journal is read now and then.
+                // A scheduler sends a record at once, except in the first batch. A journal is only polled.
                 let seen = (self.id.is_some() && self.bars.is_live()).then(|| self.now());
                 self.bars.on_launched((subtask, attempt, rank, node), cpus, cores, seen);
                 self.note_node(node);
@@ -157,7 +157,7 @@ impl View {
     }
 
     fn lose(&mut self, subtask: SubtaskId, kind: Kind) {
-        // An attempt that was only granted has cost nothing.
+        // An attempt that was only granted has cost nothing, so it does not count as lost.
         let was_running = self.bars.ran_so_far(subtask, 0.0).is_some();
         let seen = &mut self.seen[subtask.index()];
         seen.lost += u32::from(was_running);
@@ -178,7 +178,8 @@ impl View {
         self.replica.durable().nodes.clone().into_iter().for_each(|node| self.note_node(node));
     }
 
-    /// Takes a scheduler's whole state in place of records that it no longer has; gives whether it fits.
+    /// Applies a state snapshot, which a scheduler sends in place of records that it has dropped. Returns false if the
+    /// snapshot is invalid.
     pub fn on_state(&mut self, state: &[u8], seq: u64) -> bool {
         if self.replica.take_state(state, seq).is_err() {
             return false;
@@ -229,7 +230,7 @@ impl View {
         self.bars.on_age_of_run(age.as_secs_f64() * 1000.0, self.now());
     }
 
-    /// The scheduler says that a running attempt has run for so long.
+    /// Handles the scheduler's report of how long a running attempt has run.
     pub fn on_ran_for(&mut self, subtask: SubtaskId, ran_ms: u64) {
         self.bars.on_ran_for(subtask, ran_ms as f64, self.now());
     }
@@ -243,7 +244,7 @@ impl View {
         self.replica.is_any_running()
     }
 
-    /// No dcrun has the job's directory any more.
+    /// Handles the end of the run: no dcrun holds the job's directory any more.
     pub fn on_run_over(&mut self, has_succeeded: bool) {
         self.bars.on_clock_stopped();
         if has_succeeded {
@@ -288,7 +289,7 @@ impl View {
         self.bars.draw(window, self.now(), |node| self.node_name(node))
     }
 
-    /// Writes the job's end into an older row, if the records have it; gives whether they do.
+    /// Updates an older row with the job's end. Returns false if the records show no end.
     pub fn complete(&self, job: &mut Job) -> bool {
         let Some((status, end)) = self.replica.end_state() else { return false };
         let JobFields { subtasks_done, cells_done, .. } = self.summary().job.fields;
@@ -298,7 +299,7 @@ impl View {
         true
     }
 
-    /// What the records tell of the job as a whole.
+    /// Summarizes the whole job from its records.
     pub fn summary(&self) -> JobDetail {
         let (durable, needs) = (self.replica.durable(), &self.replica.spec().needs);
         let standing = self.account.standing(self.is_followed);

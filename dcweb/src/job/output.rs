@@ -38,7 +38,8 @@ pub struct OutputText {
     text: String,
 }
 
-/// A file that the job may have written. Its index is twice the first subtask that writes it, plus 1 for standard error.
+/// An output file that the job may have written. Its index is twice the first subtask that writes it, plus 1 for
+/// standard error.
 pub struct Candidate {
     index: u64,
     path: PathBuf,
@@ -85,7 +86,7 @@ impl View {
         Some(self.record.cwd.join(OsStr::from_bytes(&name)))
     }
 
-    /// The files of the subtasks that have begun.
+    /// Lists the output files of the subtasks that have started.
     pub fn output_files(&self, user: &str) -> Vec<Candidate> {
         let (patterns, mut files) = (self.patterns(), Vec::new());
         let (mut places, mut paths) = (HashSet::new(), HashSet::new());
@@ -114,7 +115,7 @@ impl View {
     }
 }
 
-/// Reads at most `limit` bytes from `offset` on, or else the last ones.
+/// Reads at most `limit` bytes from `offset`, or the file's last bytes if there is no offset.
 pub fn read(path: &Path, offset: Option<u64>, limit: u64) -> Result<OutputText> {
     let failed = |error: std::io::Error| Error::not_found(format!("cannot read {}: {error}", path.display()));
     if !std::fs::metadata(path).map_err(failed)?.is_file() {
@@ -125,7 +126,7 @@ pub fn read(path: &Path, offset: Option<u64>, limit: u64) -> Result<OutputText> 
     let offset = offset.unwrap_or(bytes.saturating_sub(limit)).min(bytes);
     let mut piece = vec![0; limit.min(bytes - offset) as usize];
     let mut length = file.read_at(&mut piece, offset).map_err(failed)?;
-    // A character that the limit cuts belongs to the next piece.
+    // A UTF-8 character that the limit cuts is left for the next read.
     let cut = piece[..length].utf8_chunks().last().map_or(0, |chunk| chunk.invalid().len());
     if cut < length && offset + (length as u64) < bytes {
         length -= cut;

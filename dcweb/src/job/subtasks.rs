@@ -109,7 +109,7 @@ impl View {
         if self.is_done(at) { self.cells(at) } else { reported().unwrap_or(0) }
     }
 
-    /// The node that it runs on, or ran on last.
+    /// The node on which a subtask runs, or last ran.
     fn node(&self, at: usize) -> Option<u32> {
         let entry = &self.replica.durable().entries[at];
         (entry.attempt.0 > 0 && self.state(at) != SubtaskState::Split).then_some(entry.node)
@@ -126,7 +126,7 @@ impl View {
 
     pub fn layout(&self) -> Layout {
         let subtasks = &self.record.subtasks;
-        // The blocks of a mesh lie in one row, which is no map.
+        // The blocks of a mesh lie in one row, which cannot be drawn as a map.
         let domain = self
             .record
             .domain
@@ -176,7 +176,7 @@ impl View {
         }
     }
 
-    /// The subtasks in one of these states, if any is given, and on this node.
+    /// Returns the indices of the subtasks that match the state and node filters, in sorted order.
     pub fn select(&self, states: &[&str], node: Option<&str>, sort: Sort) -> Vec<usize> {
         let named = node.map(|name| self.nodes.iter().copied().find(|node| self.node_name(*node) == name));
         let is_selected = |at: &usize| {

@@ -1,7 +1,7 @@
-//! The attempts of a job as bars, in a row for each core.
+//! A job's timeline: its attempts as bars, in one row per core.
 //!
-//! Records have a time only when an attempt ends. The job's clock is estimated from those, and a running attempt begins
-//! when it was first seen. All times are in ms.
+//! Records carry a time only when an attempt ends. The job's clock is estimated from those times, and a running attempt
+//! starts when it was first seen. All times are in ms.
 
 use dc_model::{Attempt, CpuSet, Rank, SubtaskId};
 use serde::Serialize;
@@ -10,7 +10,7 @@ use std::ops::Range;
 use utoipa::ToSchema;
 
 pub const WIDTH_MAX: u32 = 20_000;
-/// An attempt that is bound to more CPUs for each of its cores has no core of its own.
+/// The most CPUs per requested core that still count as pinned. An attempt bound to more gets a row by rank instead.
 const THREADS_MAX: usize = 4;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -29,7 +29,7 @@ enum Seat {
     Rank(u32),
 }
 
-/// A node's number, and a place on it.
+/// Identifies a timeline row: a node's number, and a CPU or rank on that node.
 type Place = (u32, Seat);
 
 #[derive(Clone, Copy, Debug)]
@@ -47,11 +47,11 @@ struct Bar {
 struct Running {
     attempt: Attempt,
     rows: Vec<u32>,
-    /// The last end before its launch, on the job's axis.
+    /// The last end of any attempt before this launch, on the job's time axis.
     after: f64,
-    /// When it was not seen yet, by the watcher's clock.
+    /// The estimated launch time by the watcher's clock: the last moment at which the attempt had not been seen.
     seen: Option<f64>,
-    /// Its end on the job's axis, its run time, and the part that a checkpoint keeps.
+    /// The attempt's end on the job's time axis, its run time, and the part of that time saved by a checkpoint.
     measured: Option<[f64; 3]>,
 }
 
@@ -62,14 +62,15 @@ pub struct Bars {
     running: BTreeMap<SubtaskId, Running>,
     /// The bars of each subtask's committed attempt.
     done: HashMap<SubtaskId, Range<usize>>,
-    /// The subtasks of a gang's rank end together, each with its share of the time: the start of the last one placed.
+    /// For a gang only: the start of the last bar placed, by row and attempt. The subtasks of a gang's rank end
+    /// together, so their bars are stacked backwards.
     stacked: Option<HashMap<(u32, Attempt), f64>>,
     runs: Vec<f64>,
-    /// The job's axis is the time in records plus `base`, and the watcher's clock plus `skew`.
+    /// The job's time axis is the time in records plus `base`, or the watcher's clock plus `skew`.
     base: f64,
     skew: f64,
     is_calibrated: bool,
-    /// The records' clock may have begun anew.
+    /// The records' clock may have restarted, so `base` must be estimated again.
     is_rebased: bool,
     last_end: f64,
     first_start: Option<f64>,
@@ -78,7 +79,7 @@ pub struct Bars {
     pub is_partial: bool,
 }
 
-/// The part of a timeline that is asked for.
+/// The requested time range and pixel width of a timeline.
 #[derive(Clone, Copy, Debug)]
 pub struct Window {
     pub from_ms: Option<f64>,
@@ -140,7 +141,7 @@ impl Bars {
         (self.base, self.is_calibrated) = (self.last_end, false);
     }
 
-    /// The current run is `age` old at the watcher's time `now`.
+    /// Calibrates the clock: the current run is `age` old at the watcher's time `now`.
     pub fn on_age_of_run(&mut self, age: f64, now: f64) {
         (self.skew, self.is_calibrated) = ((self.base + age).max(self.last_end) - now, true);
     }
@@ -153,17 +154,17 @@ impl Bars {
         self.last_batch = Some(now);
     }
 
-    /// Whether the records from before the watching have been read.
+    /// Whether the records from before the watching started have all been read.
     pub fn is_live(&self) -> bool {
         self.last_batch.is_some()
     }
 
-    /// The run is over, at an unknown time: attempts that were not measured end with the last one that was.
+    /// Handles a run that ended at an unknown time: unmeasured attempts end with the last measured one.
     pub fn on_clock_stopped(&mut self) {
         self.last_batch = None;
     }
 
-    /// `seen`: the watcher's time, if records arrive as they are made.
+    /// Starts a bar. `seen` is the watcher's time, if records arrive as they are made.
     pub fn on_launched(
         &mut self,
         lane: (SubtaskId, Attempt, Rank, u32),
@@ -185,7 +186,7 @@ impl Bars {
         self.running.insert(subtask, Running { attempt, rows, after: self.last_end, seen, measured: None });
     }
 
-    /// Corrects the start of an attempt that began before the watching.
+    /// Corrects the start of an attempt that was launched before the watching started.
     pub fn on_ran_for(&mut self, subtask: SubtaskId, ran: f64, now: f64) {
         let Some(running) = self.running.get_mut(&subtask) else { return };
         running.seen = Some(now - ran);
@@ -201,7 +202,7 @@ impl Bars {
             self.base = now + self.skew - ended;
         }
         let end = self.base + ended;
-        // A record arrives after its time, so the job's clock is at least there.
+        // A record arrives after its time, so the job's clock is at least that far.
         if !std::mem::replace(&mut self.is_calibrated, true) || end > now + self.skew {
             self.skew = end - now;
         }
@@ -211,7 +212,7 @@ impl Bars {
         }
     }
 
-    /// Gives the attempt's run time, if that was measured.
+    /// Ends an attempt's bar. Returns its run time, if that was measured.
     pub fn on_ended(&mut self, subtask: SubtaskId, kind: Kind) -> Option<f64> {
         let running = self.running.remove(&subtask)?;
         let attempt = running.attempt;
@@ -268,7 +269,7 @@ impl Bars {
         Some((now + self.skew - self.start_of(self.running.get(&subtask)?)).max(0.0))
     }
 
-    /// The first start, and the time from there to the last end or, while attempts run, to `now`.
+    /// Returns the first start, and the time from there to the last end, or to `now` while attempts run.
     pub fn extent(&self, now: f64) -> (f64, f64) {
         let starts = self.running.values().map(|running| self.start_of(running));
         let origin = starts.chain(self.first_start).reduce(f64::min).unwrap_or(self.last_end);
@@ -296,7 +297,7 @@ impl Bars {
             })
         });
         let mut out = Columns::default();
-        // For each row, its last bar if that may take up another.
+        // For each row, its last bar, if the next narrow bar may be merged into it.
         let mut open: Vec<Option<usize>> = vec![None; order.len()];
         for bar in self.ended.iter().copied().chain(running) {
             let (start, end) = (rounded(bar.start - origin), rounded(bar.end - origin));

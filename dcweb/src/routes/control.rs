@@ -1,4 +1,4 @@
-//! Submits and controls jobs.
+//! The routes that submit and control jobs.
 
 use super::job::Key;
 use super::{Shared, json, respond};
@@ -52,7 +52,7 @@ pub async fn submit(app: Shared, headers: HeaderMap, Json(submission): Json<Subm
     .await
 }
 
-/// Acts on a cluster's job, on a connection of its own: the request is never repeated.
+/// Controls a cluster job over a dedicated connection, so that the request is never repeated.
 fn act(
     app: &App,
     (cluster, id): (&Cluster, u64),

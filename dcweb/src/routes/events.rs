@@ -1,4 +1,4 @@
-//! Changes of jobs' states, found by comparing each list of jobs with the one before.
+//! The `/events` route: job state changes, found by comparing each job list with the previous one.
 
 use super::jobs::All;
 use super::{Shared, json};
@@ -12,7 +12,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex};
 use utoipa::{IntoParams, ToSchema};
 
-/// An older cursor is stale.
+/// The maximum number of retained events. A cursor older than these is stale.
 const KEPT_MAX: usize = 100_000;
 const ANSWER_MAX: usize = 1000;
 
@@ -42,11 +42,11 @@ struct Events {
 }
 
 struct Log {
-    /// With the number of an event it makes a cursor.
+    /// When the log was created. With an event's number it forms a cursor.
     began_unix_ms: u64,
     local: HashMap<String, &'static str>,
     cluster: Arc<List>,
-    /// The number of the first event that is kept.
+    /// The number of the oldest retained event.
     first: usize,
     events: VecDeque<Event>,
 }

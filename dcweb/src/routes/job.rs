@@ -1,4 +1,4 @@
-//! The inside of one job: map, subtasks, timeline and output.
+//! The routes for one job's map, subtasks, timeline and output.
 
 use super::events::After;
 use super::paging::{given, words};
@@ -55,7 +55,7 @@ pub async fn job_events(app: Shared, Path(key): Path<Key>, Query(query): Query<A
         let (view, (mut job, error)) = (app.view(&key.job)?, app.last_detail(&key.job)?);
         let view = lock(&view);
         job.command.get_or_insert_with(|| view.command());
-        // A private scheduler ends with its job.
+        // Ignore the error if the records show the job's end: a private scheduler exits with its job.
         let error = error.filter(|_| !view.complete(&mut job.job));
         let mut events = view.changes(query.after.as_deref(), job);
         events.stale = error.map(|error| error.message).or(events.stale);
@@ -117,7 +117,8 @@ pub async fn timeline(app: Shared, Path(key): Path<Key>, Query(range): Query<Ran
     .await
 }
 
-/// Another user could name any file as a job's output, so an operator's dcweb does not open those.
+/// Returns a job's view only to its owner. Another user could name any file as a job's output, so an operator's dcweb
+/// must not open it.
 fn own_view(app: &App, key: &str) -> Result<Arc<Mutex<View>>> {
     let view = app.view(key)?;
     let is_own = app.last_detail(key)?.0.job.fields.uid == nix::unistd::geteuid().as_raw();

@@ -1,4 +1,4 @@
-//! The list of jobs, local and of the cluster.
+//! The routes that list local and cluster jobs.
 
 use super::paging::{given, words};
 use super::{Shared, json};
@@ -42,7 +42,7 @@ struct Jobs {
 
 /// All jobs that this server shows.
 pub struct All {
-    /// Local jobs, or the only job.
+    /// The jobs whose rows are fully built: the local ones, or the only job.
     pub complete: Vec<Job>,
     pub cluster: Arc<List>,
     pub stale: Option<String>,
@@ -60,7 +60,7 @@ impl All {
         }
         let mut complete = app.locals.list();
         let (cluster, error) = app.cluster().map(|cluster| app.queue.list(cluster)).unwrap_or_default();
-        // A cluster's job may have a directory here too.
+        // Drop duplicates: a cluster job may have a directory here too.
         let mut local: BTreeSet<_> =
             complete.iter().filter_map(|job| JobUuid::parse(&job.fields.uuid)).collect();
         cluster.rows.iter().for_each(|(row, _)| _ = local.remove(&row.uuid));

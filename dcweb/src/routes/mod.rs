@@ -65,14 +65,14 @@ pub fn router(app: App, access: Access) -> Router {
         .routes(routes!(site::recurring))
         .split_for_parts();
     let api = api.with_state(Arc::new(app)).layer(Extension(Arc::new(completed(description, access.base()))));
-    // The guard removes the base path, so it must come before the routing.
+    // The guard strips the base path, so it must run before the routing.
     Router::new()
         .fallback_service(Router::new().nest("/api/v1", api))
         .layer(from_fn_with_state(Arc::new(Cache::default()), cached))
         .layer(from_fn_with_state(Arc::new(access), crate::guard::guard))
 }
 
-/// Adds what all routes share: base path, token and errors.
+/// Adds to the OpenAPI description what all routes share: base path, token and errors.
 fn completed(mut description: openapi::OpenApi, base: &str) -> openapi::OpenApi {
     description.servers = Some(vec![Server::new(format!("{base}/api/v1"))]);
     let token = SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer));
@@ -91,7 +91,7 @@ fn completed(mut description: openapi::OpenApi, base: &str) -> openapi::OpenApi 
     description
 }
 
-/// Makes an answer in a thread, since files and the scheduler block.
+/// Computes a response in a separate thread, because files and the scheduler block.
 async fn respond(app: Shared, make: impl FnOnce(&App) -> Result<Response> + Send + 'static) -> Response {
     let made = tokio::task::spawn_blocking(move || make(&app)).await;
     made.unwrap_or_else(|error| Err(Error::internal(error))).into_response()

@@ -1,4 +1,4 @@
-//! The cluster's nodes. Fields that `dcinfo --json` has too have its names.
+//! The routes for the cluster's nodes. Fields shared with `dcinfo --json` have the same names.
 
 use super::control::Done;
 use super::paging::{given, words};
@@ -122,7 +122,7 @@ pub async fn nodes(app: Shared, Query(filter): Query<Filter>) -> Response {
         rows.retain(|row| {
             (states.is_empty() || states.contains(&row.state.word())) && row.name.contains(search)
         });
-        // n2 comes before n10.
+        // Sort n2 before n10.
         rows.sort_by_cached_key(|row| {
             (
                 row.name.trim_end_matches(|c: char| c.is_ascii_digit()).to_owned(),
@@ -189,7 +189,7 @@ pub struct Draining {
     reason: String,
 }
 
-/// Drains a node for this reason, or resumes it.
+/// Drains a node if `reason` is set, and resumes it otherwise.
 fn set_drain(app: &App, name: &str, reason: Option<String>) -> Result<Done> {
     let cluster = app.cluster()?;
     let names = vec![find(cluster, name)?.name];

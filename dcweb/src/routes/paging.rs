@@ -1,11 +1,11 @@
-//! Pages of lists, and the parameters that all lists share.
+//! Pagination, and the parameters that all list routes share.
 
 use crate::error::{Error, Result};
 
 const LIMIT: u32 = 100;
 const LIMIT_MAX: u32 = 1000;
 
-/// Declares the parameters of a list: its own, `offset` and `limit`.
+/// Declares the query parameters of a list route: its own, plus `offset` and `limit`.
 macro_rules! parameters {
     ($name:ident { $($fields:tt)* }) => {
         #[derive(serde::Deserialize, utoipa::IntoParams)]
@@ -28,7 +28,7 @@ macro_rules! parameters {
     };
 }
 
-/// Declares one page of a list.
+/// Declares the response type for one page of a list.
 macro_rules! page {
     ($name:ident { $field:ident: $row:ident }) => {
         #[derive(serde::Serialize, utoipa::ToSchema)]
@@ -66,7 +66,7 @@ impl Page {
     }
 }
 
-/// The words of a parameter with commas between, each of which must be known.
+/// Splits a comma-separated parameter, and rejects unknown words.
 pub fn words<'a>(name: &str, given: Option<&'a str>, known: &[&str]) -> Result<Vec<&'a str>> {
     let words: Vec<_> = given.unwrap_or_default().split(',').filter(|word| !word.is_empty()).collect();
     match words.iter().find(|word| !known.contains(word)) {
@@ -77,7 +77,7 @@ pub fn words<'a>(name: &str, given: Option<&'a str>, known: &[&str]) -> Result<V
     }
 }
 
-/// A filter's value; an empty one accepts everything.
+/// Returns a filter's value, treating an empty one as absent.
 pub fn given(value: Option<&String>) -> Option<&str> {
     value.map(String::as_str).filter(|value| !value.is_empty())
 }

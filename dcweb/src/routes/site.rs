@@ -1,4 +1,4 @@
-//! Queues, shares, usage and recurring jobs.
+//! The routes for queues, shares, usage and recurring jobs.
 
 use super::{Shared, json};
 use crate::now_unix_ms;

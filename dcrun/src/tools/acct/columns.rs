@@ -1,4 +1,4 @@
-//! The columns of dcacct; they have sacct's names and forms where sacct has them.
+//! The columns of dcacct. Names and formats follow sacct where it has the same column.
 
 use crate::tools::columns::Column;
 use crate::tools::times::memory;
@@ -71,7 +71,7 @@ pub const SUMS: &[Column<Sum>] = &[
 ];
 pub const USUAL_SUMS: &str = "jobs,failed,corehours,cpuhours,losthours,savedhours";
 
-/// The list of `-o` without widths, and with the synonyms of sacct and dcqueue replaced.
+/// Normalizes the list of `-o`: drops widths, and replaces sacct's and dcqueue's synonyms with dcacct's names.
 pub fn own_names(given: &str) -> String {
     let given = given.to_ascii_lowercase();
     let names = given.split([',', ' ']).map(|word| match word.split('%').next().unwrap_or_default() {

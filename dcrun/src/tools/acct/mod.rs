@@ -1,4 +1,4 @@
-//! `dcacct`: what jobs have used, job by job or summed.
+//! `dcacct`: reports the resource usage of jobs, per job or summed.
 
 mod columns;
 mod named;
@@ -85,7 +85,7 @@ pub struct Cli {
     sched: SchedArgs,
 }
 
-/// Runs the command; gives the exit status.
+/// Runs `dcacct` and returns its exit status.
 pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
     let named = cli.jobs.as_deref().map(named::Named::parse).transpose()?.unwrap_or_default();
     let query = query::of(&cli, &named, &jiff::Zoned::now())?;
@@ -102,10 +102,10 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
     }
     let columns = cli.columns(columns::JOBS, if cli.brief { columns::BRIEF } else { columns::USUAL_JOBS })?;
     let (mut jobs, missing) = named.select(dial()?.entries(query)?);
-    // Tasks and steps follow their script.
+    // Sort tasks and steps directly after their script.
     jobs.sort_by_key(|job| (if job.parent == 0 { job.id } else { job.parent }, job.id, job.position));
     if cli.json {
-        // Job by job: a tree of a million objects would take gigabytes.
+        // Stream job by job: a JSON tree of a million objects would take gigabytes.
         write!(said.out, "{{\"v\":1,\"jobs\":[")?;
         for (at, job) in jobs.iter().enumerate() {
             write!(said.out, "{}{}", if at == 0 { "" } else { "," }, job_object(job))?;

@@ -1,4 +1,4 @@
-//! `-j`: jobs, and tasks of arrays.
+//! The jobs and array tasks that `dcacct -j` selects.
 
 use crate::tools::{Failed, filter};
 use dc_model::cluster::books::{Entry, VALUES_MAX};
@@ -32,14 +32,14 @@ impl Named {
         self.whole.iter().chain(self.tasks.keys()).copied().collect()
     }
 
-    /// The filter that spares the scheduler sending a whole array for a few tasks.
+    /// Returns the task positions to query, so that the scheduler need not send a whole array for a few tasks.
     pub fn positions(&self) -> Vec<u64> {
         let all: Vec<_> = self.tasks.values().flatten().map(|index| u64::from(*index) + 1).collect();
         if self.whole.is_empty() && all.len() <= VALUES_MAX { all } else { Vec::new() }
     }
 
-    /// Keeps of arrays the tasks that are named, each with an entry of its own. Also returns the names without an
-    /// entry, one of each job.
+    /// Keeps only the selected tasks of arrays, each as an entry of its own. Also returns the selected names that have
+    /// no entry, at most one per job.
     pub fn select(mut self, entries: Vec<Entry>) -> (Vec<Entry>, Vec<String>) {
         let mut kept = Vec::new();
         for entry in entries {

@@ -1,4 +1,4 @@
-//! `-a`: the tasks of an array, which are the subtasks of one job.
+//! `dcbatch -a`: job arrays. The tasks of an array are the subtasks of one job.
 
 use dc_model::args::VARIABLE_MARK;
 use dc_model::cluster::SUBMIT_BYTES_MAX;
@@ -7,20 +7,20 @@ use dc_model::{Args, Subtask, SubtaskId};
 use std::fs::File;
 use std::io::Read;
 
-/// A line becomes a variable, and Linux limits those to 128 KiB.
+/// Each line becomes an environment variable, and Linux limits those to 128 KiB.
 const LINE_BYTES_MAX: usize = 127 << 10;
 
 #[derive(Debug)]
 pub struct Tasks {
     pub indices: Array,
-    /// The most tasks at a time.
+    /// The maximum number of tasks that run at a time.
     pub limit: Option<u32>,
-    /// The variable with each task's line; empty without a file.
+    /// For `-a @FILE`, the variable that holds each task's line; otherwise empty.
     lines: Vec<Args>,
 }
 
 impl Tasks {
-    /// Reads the option's value; an error is one line.
+    /// Parses the value of `-a`. The error is a one-line message.
     pub fn read(given: &str) -> Result<Self, String> {
         let wrong = |why: String| format!("-a {}: {why}", given.escape_debug());
         let limited = given.rsplit_once('%').and_then(|(tasks, limit)| Some((tasks, limit.parse().ok()?)));
@@ -42,7 +42,7 @@ impl Tasks {
         tasks.unwrap_or_default()
     }
 
-    /// The shell command that sets a task's variables, under dc's names and Slurm's.
+    /// Returns the shell command that exports a task's variables, under dc's and Slurm's names.
     pub fn exports(&self) -> String {
         let count = self.indices.count();
         let index = |task| self.indices.index(SubtaskId(task)).unwrap_or_default().to_string();
@@ -69,7 +69,7 @@ fn content(path: &str) -> Result<Vec<u8>, String> {
     Ok(bytes)
 }
 
-/// A task for each line that is not blank; its index is the line's number.
+/// Makes one task of each non-blank line, with the line number as its index.
 fn lines(bytes: &[u8]) -> Result<(Array, Vec<Args>), String> {
     let (mut indices, mut lines) = (Vec::new(), Vec::new());
     for (number, line) in (1..).zip(dc_lists::decoded(bytes).split(|byte| *byte == b'\n')) {

@@ -1,5 +1,5 @@
-//! How many nodes a batch script gets, and how many cores of each: an allocation has equally many on all of
-//! its nodes.
+//! Computes how many nodes a batch script gets, and how many cores on each. An allocation has the same number of cores
+//! on all its nodes.
 
 use super::array::Tasks;
 use super::options::Options;
@@ -7,17 +7,17 @@ use dc_model::cluster::{AllocationWants, NODE_NAME_BYTES_MAX, NodeRow, NodeWants
 use dc_model::resources::Counts;
 use dc_model::{hostlist, size, timespec};
 
-/// The most tasks, cores or nodes of a script.
+/// The maximum number of tasks, cores or nodes of a script.
 const COUNT_MAX: u32 = 1 << 20;
-/// The most names that a list of nodes may stand for.
+/// The maximum number of names that a node list may expand to.
 const HOSTS_MAX: usize = 1 << 16;
 
-/// What a script holds.
+/// The nodes, cores and memory allocated to a batch script.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Layout {
     pub wants: AllocationWants,
     pub tasks: u32,
-    /// The memory on each node; 0: no limit.
+    /// The memory on each node; 0 means no limit.
     pub mem_bytes: u64,
     /// The number of nodes that are large enough.
     nodes_fit: u32,
@@ -37,7 +37,7 @@ pub fn bytes(option: &str, given: Option<&str>) -> Result<Option<u64>, String> {
     given.map(read).transpose()
 }
 
-/// The share of a node's cores that has this much of its memory.
+/// Returns the number of cores whose proportional share of the node's memory is `mem_bytes`.
 fn share(node: &NodeRow, mem_bytes: u64) -> u32 {
     (u128::from(mem_bytes) * u128::from(node.cores)).div_ceil(u128::from(node.memory_bytes.max(1))) as u32
 }
@@ -62,7 +62,7 @@ fn hosts(option: &str, given: Option<&str>, nodes: &[NodeRow]) -> Result<Vec<Str
     }
 }
 
-/// The counted resources on each of `nodes` nodes with `tasks` tasks each.
+/// Returns the counted resources per node, for `nodes` nodes with `tasks` tasks each.
 pub fn resources(options: &Options, nodes: u32, tasks: u32) -> Result<Counts, String> {
     let (mut most, mut model) = (None, None);
     for (option, given, times, parts) in [
@@ -85,19 +85,19 @@ pub fn resources(options: &Options, nodes: u32, tasks: u32) -> Result<Counts, St
     Counts::of_options(gpus.as_deref(), options.gres.as_deref())
 }
 
-/// The end of a message about a request.
+/// Formats the ` and gpu:2` suffix of a message about a request.
 fn with(resources: &Counts) -> String {
     if resources.is_empty() { String::new() } else { format!(" and {resources}") }
 }
 
 impl Layout {
-    /// Whether the job holds an allocation. The tasks of an array need none if each fits on one node: they get
-    /// their cores one by one.
+    /// Whether the job needs an allocation. An array whose tasks each fit on one node needs none: the tasks get their
+    /// cores one by one.
     pub fn holds(&self, array: Option<&Tasks>) -> bool {
         array.is_none() || self.wants.nodes.nodes_min > 1
     }
 
-    /// The most tasks of an array that run at a time.
+    /// Returns the maximum number of array tasks that run at a time.
     pub fn at_once(&self, array: &Tasks) -> u32 {
         let most = match self.wants.nodes.nodes_min {
             1 => array.limit.unwrap_or(COUNT_MAX).min(COUNT_MAX),
@@ -117,7 +117,7 @@ impl Layout {
         }
         if let Some(array) = array {
             holds.nodes.nodes_min *= self.at_once(array);
-            // The limit is for each task.
+            // The time limit applies to each task, not to the allocation.
             holds.time_limit_ns = None;
         }
         // Each task of an array runs on the first of its own nodes.
@@ -125,7 +125,7 @@ impl Layout {
         Wants { holds: Some(holds.into()), nodes, ..Wants::default() }
     }
 
-    /// For people.
+    /// Describes the layout in a sentence for the user.
     pub fn shown(&self) -> String {
         let count = |count: u32, what: &str| format!("{count} {what}{}", if count == 1 { "" } else { "s" });
         let nodes = count(self.wants.nodes.nodes_min, "node");
@@ -140,7 +140,7 @@ impl Layout {
         )
     }
 
-    /// What the options ask for, on these nodes; without any the scheduler lets the script wait.
+    /// Computes the layout that the options ask for on these nodes. With no nodes, the scheduler lets the script wait.
     pub fn of(options: &Options, nodes: &[NodeRow]) -> Result<Self, String> {
         let tasks = count("-n", options.ntasks.as_deref())?;
         let cores = count("-c", options.cpus_per_task.as_deref())?.unwrap_or(1);
@@ -185,8 +185,8 @@ impl Layout {
             resources,
             time_limit_ns: time.map(|time| time.ms.saturating_mul(1_000_000)),
         };
-        // A node that has been away since the scheduler's start has no cores in the list. If the others are not enough,
-        // it is taken to be like the largest of them.
+        // A node that has been absent since the scheduler started is listed with 0 cores. If the other nodes are not
+        // enough, assume that it is like the largest of them.
         let most = sizes.iter().copied().max().unwrap_or(0);
         for (counts_away, count) in
             [false, true].into_iter().flat_map(|it| (min..=max).map(move |count| (it, count)))
@@ -207,7 +207,7 @@ impl Layout {
                 cores => cores >= needs && has(node),
             };
             let nodes_fit = large.iter().filter(|node| fits(node)).count() as u32;
-            // Without any node the largest is unknown.
+            // With no node present, the largest node size is unknown.
             if (most == 0 || nodes_fit >= count) && per_node.is_none_or(|most| each <= most) {
                 return Ok(Self {
                     wants: wants(count, needs, resources, small),

@@ -64,10 +64,10 @@ pub struct Cli {
     pub(super) script: Vec<OsString>,
 }
 
-/// Runs the command; gives the exit status.
+/// Runs `dcbatch` and returns its exit status.
 ///
 /// # Errors
-/// When nothing was submitted.
+/// Fails if the script was not submitted.
 pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
     let file = cli.script.first().map(Path::new);
     let script = match &cli.wrap {
@@ -82,7 +82,7 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
     for warning in slurm::warnings(&script.text) {
         said.complain(&format!("{}: {warning}", script.name))?;
     }
-    // Of equal options the last counts.
+    // The last of repeated options wins, so the script's options go before the command line's.
     let mut words: Vec<OsString> = std::env::args_os().collect();
     words.splice(1..1, header.into_iter().map(OsString::from));
     let cli = Cli::try_parse_from(words).map_err(|error| Failed::own(options::one_line(&error)))?;
@@ -103,15 +103,15 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
 }
 
 pub(super) struct Submitted {
-    /// `None` with `--test-only`.
+    /// The job's number; `None` with `--test-only`.
     pub id: Option<u64>,
-    /// What the script gets, for people.
+    /// A human-readable summary of the resources that the script gets.
     pub shown: String,
     pub warnings: Vec<String>,
     pub target: Target,
 }
 
-/// Submits a script that runs with these variables, or only tries whether it could run.
+/// Submits a script with `vars` as its environment. With `--test-only`, only checks whether it could run.
 pub(super) fn submit(
     cli: &Cli,
     script: &Script,
@@ -161,7 +161,8 @@ pub(super) fn submit(
     Ok(Submitted { id: Some(accepted.id), shown, warnings, target })
 }
 
-/// Takes out what an older scheduler does not have, and gives a warning for each. sbatch refuses instead.
+/// Removes the options that protocol version 5 lacks, and returns a warning for each. Under the name sbatch, fails
+/// instead.
 fn fit_version_5(options: &Options, request: &mut Request) -> Result<Vec<String>, Failed> {
     const UPGRADE: &str = "the scheduler must be upgraded for it";
     let Request { record, wants, .. } = request;

@@ -1,4 +1,4 @@
-//! The options that the command line and a script's lines have in common.
+//! The dcbatch options that are valid both on the command line and in a script's directives.
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{ArgAction, CommandFactory, Parser, value_parser};
@@ -180,7 +180,8 @@ fn note(text: &str) -> Result<String, String> {
     fits.then(|| text.to_owned()).ok_or_else(|| format!("wanted {NOTE_BYTES_MAX} bytes at most"))
 }
 
-/// Slurm's `R:` lets a job overlap a reservation that may start late; dc has none of those.
+/// Parses `--signal`. Slurm's `R:` flag lets a job overlap a reservation that may start late; dc has no such
+/// reservations and ignores it.
 fn signal(text: &str) -> Result<Warning, &'static str> {
     let (flags, rest) = text.split_once(':').unwrap_or(("", text));
     let flags = flags.to_ascii_uppercase();
@@ -190,7 +191,7 @@ fn signal(text: &str) -> Result<Warning, &'static str> {
     Ok(Warning { leaders_only: flags.contains('B'), ..warning })
 }
 
-/// Reads options alone; an error is one line.
+/// Parses options without a script argument. The error is a one-line message.
 pub fn parse(words: &[String]) -> Result<Options, String> {
     let parsed = Line::try_parse_from(std::iter::once("dcbatch").chain(words.iter().map(String::as_str)));
     parsed.map(|line| line.options).map_err(|error| one_line(&error))
@@ -202,7 +203,7 @@ pub fn one_line(error: &clap::Error) -> String {
     first.strip_prefix("error: ").unwrap_or(first).to_owned()
 }
 
-/// The option that is called so, or whose name alone begins so.
+/// Finds the option with this name, or the only one that has it as a prefix.
 fn find<'a>(command: &'a clap::Command, name: &str) -> Option<&'a clap::Arg> {
     let Some(long) = name.strip_prefix("--") else {
         return command.get_arguments().find(|arg| arg.get_short() == name.chars().nth(1));
@@ -217,7 +218,7 @@ fn find<'a>(command: &'a clap::Command, name: &str) -> Option<&'a clap::Arg> {
     with(&|known| known == long).or_else(|| with(&|known| known.starts_with(long)))
 }
 
-/// The words of an `#SBATCH` line that dc obeys; the other options are added to `ignored`.
+/// Returns the words of an `#SBATCH` line that dc supports, and adds the other options to `ignored`.
 pub fn of_slurm(words: Vec<String>, ignored: &mut Vec<String>) -> Result<Vec<String>, String> {
     let (command, mut obeyed) = (Line::command(), Vec::new());
     let mut words = words.into_iter().peekable();

@@ -1,4 +1,4 @@
-//! Tasks, cores and memory that are counted by GPU.
+//! Options that count tasks, cores and memory per GPU.
 
 use super::layout::Layout;
 use super::options::Options;
@@ -6,8 +6,8 @@ use dc_model::cluster::NodeRow;
 use dc_model::resources::GPU;
 use dc_model::size;
 
-/// The layout, and the options with `--ntasks-per-gpu`, `--cpus-per-gpu` and `--mem-per-gpu` turned into `-n`, `-c` and
-/// `--mem`. An error is one line.
+/// Turns `--ntasks-per-gpu`, `--cpus-per-gpu` and `--mem-per-gpu` into `-n`, `-c` and `--mem`, and returns the new
+/// options with their layout. The error is a one-line message.
 pub fn layout(options: &Options, nodes: &[NodeRow]) -> Result<(Options, Layout), String> {
     let mut options = options.clone();
     let mut layout = Layout::of(&options, nodes)?;
@@ -51,7 +51,7 @@ pub fn layout(options: &Options, nodes: &[NodeRow]) -> Result<(Options, Layout),
 mod tests {
     use super::*;
 
-    /// Nodes, tasks, and the cores, GPUs and GiB on each node.
+    /// Returns the numbers of nodes and tasks, and the cores, GPUs and GiB per node.
     fn counts(line: &str) -> Result<[u64; 5], String> {
         let resources = dc_model::Counts::parse("gpu:4").unwrap();
         let node = NodeRow { cores: 32, memory_bytes: 256 << 30, resources, ..NodeRow::default() };

@@ -1,4 +1,4 @@
-//! Options that dc-queues(7) describes: features of nodes, QOS, reservations and licenses.
+//! The options described in dc-queues(7): node features, QOS, reservations and licenses.
 
 use dc_model::cluster::{PolicyTexts, PolicyWants, Ticket};
 use std::sync::Arc;
@@ -20,7 +20,8 @@ pub struct PolicyOptions {
 }
 
 impl PolicyOptions {
-    /// The ticket and the policy of a job with these values of `-p` and `-A`. An error is one line.
+    /// Builds a job's scheduling info and policy request from these options, `-p` and `-A`. The error is a one-line
+    /// message.
     pub fn read(
         &self,
         queue: Option<&str>,

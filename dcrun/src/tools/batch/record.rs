@@ -1,5 +1,5 @@
-//! The job record of a batch script: its kernel is a shell that writes the script's text into the job's
-//! directory on the node and becomes its interpreter.
+//! Builds the job record of a batch script. The job's kernel is a shell that writes the script into the job's directory
+//! on the node, and then executes its interpreter.
 
 use super::array::Tasks;
 use super::layout::Layout;
@@ -26,32 +26,33 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 const SHELL: &str = "/bin/sh";
 const BASH: &str = "/bin/bash";
-/// The longest argument of a process, in bytes: Linux's, with its final zero.
+/// Linux's limit on one process argument, in bytes, including the final zero.
 const ARGUMENT_BYTES_MAX: usize = 128 << 10;
-/// The file of the output, where no other is named.
+/// The default file name pattern for a script's output.
 const OUTPUT: &str = "dc-%j.out";
 /// The PATH of a script that is submitted without one.
 const PATH: &str = "/usr/local/bin:/usr/bin:/bin";
 /// How far a node's clock may be behind this host's, in ns.
 const CLOCKS_APART_NS: u64 = 1_000_000_000;
 
-/// Where a script is submitted from, and how its commands find the scheduler again.
+/// The directory and environment from which a script is submitted, and how its commands find the scheduler again.
 pub struct From {
     pub cwd: PathBuf,
     pub vars: Vec<(OsString, OsString)>,
-    /// The scheduler, where an option or a variable names it.
+    /// The scheduler's address, if an option or a variable set it.
     pub scheduler: Option<String>,
     /// The dc.toml in use.
     pub config: Option<PathBuf>,
 }
 
-/// The shell's text: it stores the script, and goes on as its interpreter.
+/// Builds the shell code that stores the script in a file and then executes its interpreter.
 fn begin(script: &Script, exports: &str) -> Vec<u8> {
     if script.is_wrapped {
         return [exports.as_bytes(), &script.text].concat();
     }
     let (program, argument) = &script.interpreter;
-    // The tasks of an array share the file, so it must appear whole. Its prefix has it removed with the job.
+    // The tasks of an array share the file, so it must appear atomically. Files with this prefix are removed with the
+    // job.
     let (file, new) = (
         format!("\"$DC_SPOOL/{TMP_PREFIX}script\""),
         format!("\"$DC_SPOOL/{TMP_PREFIX}script.$DC_SUBTASK\""),
@@ -68,8 +69,8 @@ fn begin(script: &Script, exports: &str) -> Vec<u8> {
     text
 }
 
-/// The shell that runs [`begin`], and its option. dash drops variables whose names it could not set itself, such as exported
-/// functions. bash keeps them, and with `-p` it does not even read them.
+/// Chooses the shell that runs [`bootstrap_code`], and its option. dash drops variables whose names it could not set
+/// itself, such as exported functions. bash keeps them, and with `-p` does not even read them.
 fn shell(script: &Script, env: &[(OsString, OsString)]) -> (&'static str, &'static str) {
     let is_plain = |name: &[u8]| {
         !name.first().is_some_and(u8::is_ascii_digit)
@@ -81,7 +82,7 @@ fn shell(script: &Script, env: &[(OsString, OsString)]) -> (&'static str, &'stat
     }
 }
 
-/// A word for any shell; unlike `dc_model::shell::quoted` without bash's `$'…'`.
+/// Quotes a word for any POSIX shell. Unlike `dc_model::shell::quoted`, never uses bash's `$'…'`.
 fn quoted(text: &[u8]) -> Vec<u8> {
     let pieces: Vec<&[u8]> = text.split(|byte| *byte == b'\'').collect();
     [b"'", &pieces.join(&b"'\\''"[..])[..], b"'"].concat()
@@ -90,13 +91,13 @@ fn quoted(text: &[u8]) -> Vec<u8> {
 fn output(option: &str, given: &str, is_array: bool) -> Result<OutputTo, Failed> {
     let wrong = |error| Failed::own(format!("{option} {}: {error}", shown(given)));
     let pattern = Pattern::parse(given.as_bytes()).map_err(wrong)?;
-    // In Slurm each task has a job number of its own, so scripts expect a file for each from %j.
+    // In Slurm each task has its own job number, so scripts expect %j to give one file per task.
     let job = if is_array && !pattern.has_task() { "%A_%a" } else { "%j" };
     let given = given.split("%%").map(|piece| piece.replace("%j", job)).collect::<Vec<_>>().join("%%");
     Ok(if given == "/dev/null" { OutputTo::Nowhere } else { OutputTo::File(given.into()) })
 }
 
-/// This process's environment, completed as by a login: cron sets little of it.
+/// Returns this process's environment, plus the variables that a login would set: cron sets few of them.
 pub fn login_environment() -> Vec<(OsString, OsString)> {
     let mut vars: BTreeMap<OsString, OsString> = std::env::vars_os().collect();
     if let Ok(Some(user)) = User::from_uid(getuid()) {
@@ -122,7 +123,7 @@ fn environment(
 ) -> Result<Vec<(OsString, OsString)>, Failed> {
     let mut vars = super::variables::inherited(&from.vars);
     super::slurm::export(options.export.as_deref().unwrap_or("ALL"), &mut vars).map_err(Failed::own)?;
-    // With `--export=NAME` the user may have named one.
+    // `--export=NAME` may have named one of the variables that dc sets for a script.
     vars.retain(|(name, _)| !is_of_script(name));
     if vars.iter().all(|(name, _)| name != "ENVIRONMENT") {
         vars.push(("ENVIRONMENT".into(), "BATCH".into()));
@@ -135,14 +136,14 @@ fn environment(
     super::variables::of_request(options, layout, name)
         .into_iter()
         .for_each(|(name, value)| set(name, value.into()));
-    // The script may change its directory, so that relative names would be lost.
+    // The script may change its directory, so relative paths must be made absolute.
     from.scheduler.iter().for_each(|place| set(SCHEDULER_VARIABLE, place.into()));
     let relative = from.config.iter().filter(|path| path.is_relative());
     relative.for_each(|path| set(CONFIG_VARIABLE, from.cwd.join(path).into()));
     Ok(vars)
 }
 
-/// Makes the record, and the inputs that go with it.
+/// Builds the script's job record and its run inputs.
 pub fn make(
     script: &Script,
     args: &[OsString],
@@ -165,7 +166,7 @@ pub fn make(
         exports += "export DC_ALLOCATION=$DC_JOB_ID;";
     }
     if !OPENMP.iter().any(sets) {
-        // dc's settings of OpenMP are for a kernel, not for the programs that a script starts.
+        // dc's OpenMP settings are meant for a kernel, not for the programs that a script starts.
         exports += &format!("unset {};", OPENMP.join(" "));
     }
     exports.extend(array.map(Tasks::exports));
@@ -179,7 +180,7 @@ pub fn make(
     }
     let stdout = output("-o", options.output.as_deref().unwrap_or(OUTPUT), array.is_some())?;
     let stderr = options.error.as_deref().map(|given| output("-e", given, array.is_some())).transpose()?;
-    // A whole node has as many cores as it has: the script is not bound there.
+    // On a whole node the core count is the node's own, so the script is not bound to cores.
     let whole = layout.wants.cores == 0;
     let uuid = new_uuid().map_err(|error| Failed::own(format!("cannot generate a job id: {error}")))?;
     let name = |arg: &OsString| arg.as_bytes().to_vec();

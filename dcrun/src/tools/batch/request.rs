@@ -1,4 +1,4 @@
-//! From a script and its options to the job that is submitted, by dcbatch, sbatch or dccron.
+//! Turns a script and its options into the job that dcbatch, sbatch or dccron submits.
 
 use super::array::Tasks;
 use super::layout::Layout;
@@ -92,7 +92,7 @@ fn notes(script: &Script, options: &Options) -> Option<Box<Notes>> {
     (notes != Notes::default()).then(|| Box::new(notes))
 }
 
-/// The variables by which srun inherits options of the script.
+/// Returns the variables through which srun inherits the script's options.
 fn step_defaults(options: &Options) -> [(&'static str, Option<String>); 10] {
     let megabytes = |given: &String| Some((dc_model::size::parse(given).ok()? >> 20).to_string());
     [
@@ -109,7 +109,7 @@ fn step_defaults(options: &Options) -> [(&'static str, Option<String>); 10] {
     ]
 }
 
-/// Whether `--export` gives TMPDIR a value. sbatch has applied that option already.
+/// Whether `--export` sets TMPDIR. sbatch has already applied that option, and left it in `SLURM_EXPORT_ENV`.
 fn exports_tmpdir(vars: &[(OsString, OsString)], options: &Options) -> bool {
     let applied =
         vars.iter().find(|(name, _)| name == "SLURM_EXPORT_ENV").and_then(|(_, list)| list.to_str());

@@ -10,23 +10,23 @@ use std::fs::File;
 use std::io::{self, IsTerminal, Read};
 use std::path::Path;
 
-/// The most that is read of a script, in bytes; what fits into a job is less.
+/// The maximum number of bytes read from a script. The limit for a job is lower.
 const READ_BYTES_MAX: u64 = 1 << 20;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Script {
-    /// The name of its file, for messages and as the job's name.
+    /// The script's file name, used in messages and as the default job name.
     pub name: String,
-    /// The absolute path of that file, if it is a regular one; else empty.
+    /// The script's absolute path if it is a regular file; otherwise empty.
     pub path: String,
     pub text: Vec<u8>,
-    /// The program of its first line, and the argument there, if any.
+    /// The program of the `#!` line, and its argument if any.
     pub interpreter: (Vec<u8>, Option<Vec<u8>>),
-    /// It is the command of `--wrap`, and needs no file.
+    /// True for the command of `--wrap`, which needs no file.
     pub is_wrapped: bool,
 }
 
-/// The mark of an option line.
+/// The prefix of a directive line: `#DC` or `#SBATCH`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Mark {
     Dc,
@@ -38,7 +38,7 @@ fn name(file: Option<&Path>) -> String {
     name.to_string_lossy().into_owned()
 }
 
-/// Reads a file; without one, standard input.
+/// Reads a script from a file, or from standard input if there is none.
 pub fn read(file: Option<&Path>) -> Result<Vec<u8>, Failed> {
     let source: Box<dyn Read> = match file {
         Some(path) => Box::new(File::open(path).map_err(|error| {
@@ -58,14 +58,14 @@ pub fn read(file: Option<&Path>) -> Result<Vec<u8>, Failed> {
 }
 
 impl Script {
-    /// The script with the text that [`read`] gave.
+    /// Parses the text that [`read`] returned.
     pub fn of_file(file: Option<&Path>, text: Vec<u8>) -> Result<Self, Failed> {
         let path = file.filter(|path| path.is_file()).and_then(|path| std::path::absolute(path).ok());
         let path = path.map(|path| path.display().to_string()).filter(|path| path.len() <= NOTE_BYTES_MAX);
         Ok(Self { path: path.unwrap_or_default(), ..Self::of(name(file), text)? })
     }
 
-    /// The script of `--wrap`.
+    /// Makes a script from the command of `--wrap`.
     pub fn wrap(command: &OsStr) -> Self {
         use std::os::unix::ffi::OsStrExt;
         Self {
@@ -107,7 +107,7 @@ impl Script {
         Ok(Self { name, path: String::new(), text, interpreter, is_wrapped: false })
     }
 
-    /// The lines above the first command, with their numbers. For Slurm an indented comment is no command.
+    /// Returns the numbered lines above the first command. For Slurm, an indented comment does not end them.
     pub fn comments(&self, is_slurm: bool) -> impl Iterator<Item = (u32, &[u8])> {
         (1..).zip(self.text.split(|byte| *byte == b'\n')).take_while(move |(_, line)| {
             let text = if is_slurm { line.trim_ascii() } else { line };
@@ -115,7 +115,7 @@ impl Script {
         })
     }
 
-    /// The words of its option lines, as `check` passes them line by line. An error names the line.
+    /// Returns the words of the directive lines, after passing each line through `check`. An error names the line.
     pub fn header(
         &self,
         is_slurm: bool,
@@ -142,7 +142,7 @@ impl Script {
         Ok(all)
     }
 
-    /// The words of the options that dcbatch obeys, and the other options of `#SBATCH` lines.
+    /// Returns the words of the options that dcbatch supports, and the ignored options of `#SBATCH` lines.
     pub fn options(&self) -> Result<(Vec<String>, Vec<String>), Failed> {
         let mut ignored = Vec::new();
         let own = self.header(false, |mark, words| {
@@ -153,12 +153,12 @@ impl Script {
     }
 }
 
-/// The words of a line, with a shell's quotes, up to a comment; `None` if a quote is open at the end.
+/// Splits a line into words with shell quoting, up to a comment. Returns `None` if a quote is not closed.
 pub fn words(line: &str) -> Option<Vec<String>> {
     split(line, false)
 }
 
-/// For Slurm a comment may begin within a word.
+/// Splits a line into words. With `is_slurm`, a comment may start within a word.
 fn split(line: &str, is_slurm: bool) -> Option<Vec<String>> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;

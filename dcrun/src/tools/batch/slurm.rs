@@ -1,8 +1,8 @@
-//! Habits of scripts that were written for sbatch.
+//! Support for scripts written for sbatch: `--export`, and warnings about ignored directives.
 
 use std::ffi::OsString;
 
-/// Variables that a script keeps with any `--export`: those of a login, and those that locate the cluster.
+/// Variables that a script keeps whatever `--export` says: those of a login, and those that locate the cluster.
 pub const KEPT: [&str; 8] = [
     "HOME",
     "USER",
@@ -14,7 +14,7 @@ pub const KEPT: [&str; 8] = [
     dc_config::SCHEDULER_VARIABLE,
 ];
 
-/// Applies `--export`; an error is one line.
+/// Applies `--export` to `vars`. The error is a one-line message.
 pub fn export(given: &str, vars: &mut Vec<(OsString, OsString)>) -> Result<(), String> {
     let items: Vec<&str> = given.split(',').collect();
     if !items.iter().any(|item| item.eq_ignore_ascii_case("all")) {
@@ -40,13 +40,13 @@ fn is_of_name(c: char) -> bool {
     c.is_ascii_alphanumeric() || c == '_'
 }
 
-/// Warnings for a script that has options which are not read.
+/// Returns warnings about directives in the script that are not read.
 pub fn warnings(text: &[u8]) -> Vec<String> {
     let text = String::from_utf8_lossy(text);
     let mut warnings = Vec::new();
     let has_mark =
         |line: &str, marks: &[&str]| line.split_whitespace().next().is_some_and(|word| marks.contains(&word));
-    // A here-document may be another script.
+    // Stop at a here-document: it may contain another script.
     let lines = (1..).zip(text.lines()).take_while(|(_, line)| !line.contains("<<"));
     let mut body = lines.skip_while(|(_, line)| line.starts_with('#') || line.trim().is_empty());
     if let Some((number, _)) = body.find(|(_, line)| has_mark(line, &["#DC", "#SBATCH"])) {

@@ -1,4 +1,4 @@
-//! A script's job for the scheduler to submit later, as dccron stores it.
+//! Builds a batch job that dccron stores in the scheduler for later submission.
 
 use super::{Failed, Options, Request, Script, record};
 use dc_client::{ClusterError, Target};
@@ -6,7 +6,7 @@ use dc_config::Surroundings;
 use dc_model::cluster::{NodeRow, Wants};
 use std::ffi::OsString;
 
-/// The request and the job record of a script that runs with these variables.
+/// Returns the resource request and the encoded job record of a script with `vars` as its environment.
 pub fn of_script(
     text: Vec<u8>,
     options: &Options,

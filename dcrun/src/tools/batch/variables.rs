@@ -1,5 +1,5 @@
-//! The variables of Slurm that follow from a script's request. The scheduler adds those that depend on its nodes
-//! (`dcsched/src/daemon/variables.rs`).
+//! The Slurm variables that follow from a script's request. The scheduler adds those that depend on the allocated
+//! nodes.
 
 use super::layout::Layout;
 use super::options::Options;
@@ -8,10 +8,10 @@ use dc_model::slurm::{counts, spread};
 use nix::unistd::{getgid, gethostname, getuid};
 use std::ffi::OsString;
 
-/// A step's variables that are also a user's defaults for srun.
+/// Variables that srun sets in a step, but that a user may also set as defaults for srun.
 const DEFAULTS: [&str; 3] = ["SLURM_CPU_BIND", "SLURM_DISTRIBUTION", "SLURM_MPI_TYPE"];
 
-/// These variables without those that describe the job, step or rank that submits.
+/// Returns `vars` without those that describe the submitting job, step or rank.
 pub fn inherited(vars: &[(OsString, OsString)]) -> Vec<(OsString, OsString)> {
     let mut kept = strip(vars.iter().cloned()).vars;
     kept.retain(|(name, _)| !is_of_script(name));
@@ -38,7 +38,7 @@ pub fn of_request(options: &Options, layout: &Layout, name: &str) -> Vec<(&'stat
         ["SLURM_PROCID", "SLURM_LOCALID", "SLURM_NODEID", "SLURM_GTIDS"].map(|it| (it, "0".to_owned())),
     );
     let has_tasks = options.ntasks.is_some() || options.ntasks_per_node.is_some();
-    // Scripts of dcbatch may rely on it without having asked for tasks.
+    // A dcbatch script may rely on SLURM_NTASKS without having asked for tasks.
     if has_tasks || !options.is_slurm {
         variables.extend(["SLURM_NTASKS", "SLURM_NPROCS"].map(|it| (it, layout.tasks.to_string())));
     }

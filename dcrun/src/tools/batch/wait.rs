@@ -1,4 +1,4 @@
-//! `-W`: waits for the end of a job, also over an outage of the scheduler.
+//! `dcbatch -W`: waits for a job to end, even across a scheduler outage.
 
 use super::Failed;
 use dc_client::follow::{FollowError, Follower, Update};
@@ -16,13 +16,13 @@ pub struct Ended {
     pub status: u8,
     /// The highest status with which the script or a task exited by itself; at least 1 after a failure.
     pub own_status: u8,
-    /// Why it failed.
+    /// Why the job failed; empty if it succeeded.
     pub reason: String,
 }
 
-/// `tell_outage` is called each time that an outage has lasted another [`OUTAGE_WARNING_INTERVAL`].
+/// Waits for the job to end. Calls `warn_outage` each time an outage has lasted another [`OUTAGE_WARNING_INTERVAL`].
 pub fn until_ended(target: Target, id: u64, tell_outage: impl Fn()) -> Result<Ended, Failed> {
-    // A follower has its own pauses between two tries.
+    // The job subscription has its own retry delays.
     let target = Target { outage_wait: None, ..target };
     let attach = |connection: &mut Connection| connection.attach(WhichJob::Id(id), &());
     let (connection, attached) = Connection::until_answered(None, &target, Duration::MAX, &(), attach)?;
@@ -54,7 +54,7 @@ pub fn until_ended(target: Target, id: u64, tell_outage: impl Fn()) -> Result<En
     }
 }
 
-/// [`Ended::own_status`] and [`Ended::reason`] of a job that has failed.
+/// Fetches [`BatchJobEnd::script_status`] and [`BatchJobEnd::reason`] for a failed job.
 fn failure(target: &Target, id: u64) -> Option<(u8, String)> {
     let list = |connection: &mut Connection| connection.jobs(vec![id], true, &());
     let (mut connection, mut rows) = Connection::until_answered(None, target, PATIENCE, &(), list).ok()?;

@@ -1,4 +1,4 @@
-//! `dccron -e`: the table in the user's editor. An edit that cannot be installed stays in its file.
+//! `dccron -e`: opens the cron table in the user's editor. An edit that cannot be installed is kept in its file.
 
 use super::{Cli, read};
 use crate::tools::{Failed, Said};
@@ -16,7 +16,7 @@ const EMPTY: &str = "\
 
 pub fn run(cli: &Cli, text: &str, said: &mut Said<'_>) -> Result<(), Failed> {
     let before = if text.is_empty() { EMPTY } else { text };
-    // Editors know the syntax by this name.
+    // Editors choose crontab syntax by this file name.
     let template = std::env::temp_dir().join("crontab.XXXXXX");
     let failed = |error: io::Error| Failed::own(format!("cannot write {}: {error}", shown(&template)));
     let (fd, path) = nix::unistd::mkstemp(&template).map_err(|errno| failed(errno.into()))?;

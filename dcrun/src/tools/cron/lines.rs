@@ -1,4 +1,4 @@
-//! Reads the text of a cron table: variables, lines of options, and entries. The scheduler checks schedules.
+//! Parses a cron table: variables, option lines and entries. The scheduler validates the schedules.
 
 use crate::tools::batch::options::{self, Options};
 use crate::tools::batch::script::words;
@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
-/// An entry without its job, and all that the job is made of.
+/// A parsed cron entry, with the script, options and variables from which its job is built.
 #[derive(Debug)]
 pub struct Line {
     pub entry: Entry,
@@ -20,7 +20,7 @@ pub struct Line {
 struct Parser {
     vars: BTreeMap<OsString, OsString>,
     zone: String,
-    /// Options for the next entry, and their last line.
+    /// The option words for the next entry, and the number of their last line.
     options: Vec<String>,
     options_line: Option<u32>,
     overlap: Overlap,
@@ -29,7 +29,8 @@ struct Parser {
     ignored: Vec<String>,
 }
 
-/// Gives the entries, and the settings of cron and scrontab that have no effect. An error is one line.
+/// Parses a table into its entries and the cron or scrontab settings that have no effect. The error is a one-line
+/// message.
 pub fn parse(
     text: &str,
     vars: BTreeMap<OsString, OsString>,
@@ -85,7 +86,7 @@ impl Parser {
         Ok(())
     }
 
-    /// Gives the words that are left for dcbatch's parser.
+    /// Consumes `--overlap` and `--catch-up`, and returns the remaining words for dcbatch's parser.
     fn take_own_options(&mut self, words: Vec<String>) -> Result<Vec<String>, String> {
         let (mut words, mut others) = (words.into_iter(), Vec::new());
         while let Some(word) = words.next() {

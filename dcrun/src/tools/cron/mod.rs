@@ -1,4 +1,4 @@
-//! `dccron`: a user's table of recurring jobs, which the scheduler keeps.
+//! `dccron`: manages a user's table of recurring jobs, which the scheduler stores.
 
 mod edit;
 mod lines;
@@ -18,7 +18,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-/// The variables that runs inherit from dccron.
+/// The variables that recurring jobs inherit from dccron.
 const INHERITED: [&str; 9] = [
     "HOME",
     "USER",
@@ -59,7 +59,7 @@ pub struct Cli {
     sched: SchedArgs,
 }
 
-/// Runs the command; gives the exit status.
+/// Runs `dccron` and returns its exit status.
 pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
     if let Some(file) = &cli.file {
         let installed = read(file).and_then(|text| cli.install(text, said));
@@ -100,7 +100,7 @@ fn read(file: &Path) -> Result<String, Failed> {
     text.ok_or_else(|| Failed::own("it is not UTF-8 text: save it as UTF-8"))
 }
 
-/// The environment of runs, before the table's own variables.
+/// Returns the base environment of recurring jobs, to which the table's variables are added.
 fn environment() -> BTreeMap<OsString, OsString> {
     let inherited =
         batch::login_environment().into_iter().filter(|(name, _)| INHERITED.iter().any(|it| name == it));
@@ -108,7 +108,7 @@ fn environment() -> BTreeMap<OsString, OsString> {
 }
 
 impl Cli {
-    /// Gives the text that the table had before.
+    /// Sends a cron request, and returns the table's previous text.
     fn ask(&self, ask: Ask) -> Result<String, Failed> {
         let mut connection = dc_client::Connection::dial(&self.sched.target()?)?;
         connection.check_release()?;

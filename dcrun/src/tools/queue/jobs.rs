@@ -1,4 +1,4 @@
-//! Jobs, one a row.
+//! dcqueue's list of jobs.
 
 use super::super::columns::{Column, choose};
 use super::super::times::{Now, span};
@@ -15,7 +15,7 @@ fn all_states() -> Vec<&'static str> {
     JobState::all().map(JobState::word).collect()
 }
 
-/// Reads a list of states. `failed` includes the failures that have a state of their own.
+/// Parses a list of job states. `failed` includes the failures that have their own state.
 pub(in crate::tools) fn states(given: &str) -> Result<BTreeSet<String>, Failed> {
     let mut states = filter::words(given, "job", &all_states())?;
     if states.contains(EndState::Failed.word()) {
@@ -31,7 +31,7 @@ pub(in crate::tools) fn state(row: &JobRow) -> &'static str {
     JobState::of(row).word()
 }
 
-/// A job, and the other data for its row.
+/// A job with the extra data that its dcqueue row needs.
 pub(super) struct Line {
     row: JobRow,
     user: String,
@@ -107,7 +107,7 @@ impl<'a> Wanted<'a> {
             .as_ref()
             .is_some_and(|states| EndState::ALL.iter().any(|state| states.contains(state.word())));
         Ok(Self {
-            // A job that is named is shown even if it has ended.
+            // A job selected by number is shown even if it has ended.
             ended: is_all || names_ended || !ids.is_empty(),
             ids,
             users: filter::users(cli.user.as_deref(), cli.me)?,
@@ -116,7 +116,7 @@ impl<'a> Wanted<'a> {
         })
     }
 
-    /// The jobs that exist, and the numbers of those that do not.
+    /// Fetches the matching jobs. Also returns the requested job numbers that do not exist.
     pub fn ask(&self, connection: &mut Connection) -> Result<(Vec<JobRow>, Vec<u64>), Failed> {
         let mut rows = connection.jobs(self.ids.clone(), self.ended, &())?;
         let found: BTreeSet<u64> = rows.iter().map(|row| row.id).collect();

@@ -1,4 +1,4 @@
-//! `dcqueue`: the jobs, and their subtasks.
+//! `dcqueue`: lists jobs, subtasks and the next runs of recurring jobs.
 
 mod jobs;
 mod runs;
@@ -60,10 +60,10 @@ pub struct Cli {
     help: Option<bool>,
 }
 
-/// Runs the command; gives the exit status.
+/// Runs `dcqueue` and returns its exit status.
 ///
 /// # Errors
-/// When there is nothing to show.
+/// Fails if nothing can be listed.
 pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
     match &cli.subtasks {
         None if cli.cron => runs::run(&cli, said),

@@ -1,4 +1,4 @@
-//! The next runs of recurring jobs.
+//! dcqueue's list of the next runs of recurring jobs.
 
 use super::Cli;
 use crate::tools::columns::{Column, choose};
@@ -8,7 +8,7 @@ use dc_model::cluster::cron::NextRun;
 use jiff::Timestamp;
 use serde_json::json;
 
-/// The most runs below a list of jobs.
+/// The maximum number of upcoming runs shown below the job list.
 const SOONEST: u32 = 5;
 
 const COLUMNS: &[Column<NextRun>] = &[
@@ -40,7 +40,7 @@ fn ask(cli: &Cli, connection: &mut Connection, count_max: u32) -> Result<Vec<Nex
     Ok(connection.next_runs(uids, count_max)?)
 }
 
-/// The soonest runs, for the end of a list of jobs that selects by user alone.
+/// Formats the next runs as a footer for the job list. Empty unless that list is filtered by user at most.
 pub(super) fn footer(cli: &Cli, connection: &mut Connection) -> Result<String, Failed> {
     let is_narrowed = [&cli.jobs, &cli.name, &cli.states, &cli.list.output].iter().any(|it| it.is_some());
     if is_narrowed || connection.check_release().is_err() {

@@ -1,4 +1,4 @@
-//! Subtasks, one a row.
+//! dcqueue's list of subtasks.
 
 use super::super::columns::{Column, choose};
 use super::super::times::{Now, span};
@@ -80,7 +80,7 @@ impl<'a> Subtask<'a> {
     }
 }
 
-/// A job's number or uuid.
+/// Parses a job's number or uuid.
 fn which(given: &str) -> Result<WhichJob, Failed> {
     match (given.parse(), JobUuid::parse(given)) {
         (Ok(id), _) => Ok(WhichJob::Id(id)),
@@ -113,7 +113,7 @@ pub(super) fn run(cli: &Cli, job: Option<&str>, said: &mut Said<'_>) -> Result<u
         let mut lines = Vec::new();
         for (job, which) in jobs {
             let rows = match connection.subtasks(which) {
-                // It never existed, or was forgotten since it was listed.
+                // The job never existed, or was forgotten after it was listed.
                 Err(ClusterError::Refused { text, .. }) => {
                     said.complain(&text)?;
                     status = NOT_ALL;

@@ -1,4 +1,4 @@
-//! What the command lines of srun and salloc have in common with each other and with sbatch's.
+//! Command-line handling that srun and salloc share, built on sbatch's options.
 
 use super::sbatch::{error, others, with_others, wrong_option};
 use super::{VERSION, outage};
@@ -9,7 +9,7 @@ use std::ffi::OsString;
 use std::io::Write;
 use std::process::ExitCode;
 
-/// `None`: help or the version was asked for, and is printed.
+/// Parses the command line. Returns `None` after printing help, usage or the version.
 pub fn parse(
     command: Command,
     words: impl IntoIterator<Item = OsString>,
@@ -27,7 +27,8 @@ pub fn parse(
     Ok(None)
 }
 
-/// Refuses what only a script can have, or what dc cannot obey; gives warnings for options without effect.
+/// Rejects options that only a script can have or that dc does not support. Returns warnings for options without
+/// effect.
 pub fn check(matches: &ArgMatches, options: &mut Options) -> Result<Vec<String>, Failed> {
     if options.array.is_some() {
         return Err(unsupported("--array"));
@@ -39,7 +40,7 @@ pub fn unsupported(what: &str) -> Failed {
     error(format!("{what} is not supported by dc: see dc-srun(1)"))
 }
 
-/// Ends a command; errors of dc's own become Slurm's, with `doing` before them.
+/// Returns the command's exit code. dc's own errors are reworded as Slurm's, prefixed with `failed_action`.
 pub fn end(name: &str, doing: &str, ended: Result<u8, Failed>) -> ExitCode {
     let ended = ended.map_err(|failed| match failed {
         Failed::Own(_) => error(format!("{doing}: {}", outage::reason(&failed))),

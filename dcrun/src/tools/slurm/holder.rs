@@ -1,5 +1,5 @@
-//! The job of salloc, and of an srun outside of a job: a script that only waits. It ends when it is told to, or when this
-//! process is gone.
+//! The placeholder job that holds the allocation of salloc, or of an srun outside a job. Its script only waits, and
+//! ends on a signal or when this process is gone.
 
 use super::sbatch::{error, meaning};
 use crate::setup::Surroundings;
@@ -27,37 +27,38 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Both signals are ignored until their traps are set, so they can be sent again and again.
+/// The placeholder's script: SIGURG ends it with success, SIGWINCH with failure. Both are ignored until their traps are
+/// set, so they can be sent repeatedly.
 const SCRIPT: &str = "trap : HUP INT USR1 USR2; trap 'kill $!; exit 0' URG; trap 'kill $!; exit 1' WINCH; \
                       while :; do sleep 86400 & wait; kill $!; done";
 const SIGNAL_AGAIN: Duration = Duration::from_millis(50);
-/// After this time without cores the user is told that the job waits.
+/// How long a job may wait for cores before the user is told that it is queued.
 const TOLD_AFTER: Duration = Duration::from_secs(1);
-/// Variables of the script's own process, which a command outside of it does not get.
+/// Variables that describe the script's own process. Commands outside the script do not get them.
 const OF_SCRIPT_ONLY: [&str; 5] =
     ["SLURM_PROCID", "SLURM_LOCALID", "SLURM_NODEID", "SLURM_GTIDS", "SLURM_CPUS_ON_NODE"];
 
 pub type Variables = Vec<(OsString, OsString)>;
 
-/// A job that has its cores.
+/// A placeholder job that has been granted its cores.
 pub struct Holder {
     pub id: u64,
     pub variables: Variables,
-    /// Whether the job has succeeded, for the thread that follows it.
+    /// Sends the thread that follows the job whether to end it with success.
     verdict: Mailbox<bool>,
-    /// Gets the status with which the job has ended.
+    /// Receives the job's exit status.
     pub ended: Mailbox<u8>,
     thread: std::thread::JoinHandle<()>,
 }
 
-/// A job that is submitted.
+/// A placeholder job that has been submitted and waits for cores.
 pub struct Pending {
     pub id: u64,
     target: Arc<Target>,
     follower: Follower,
 }
 
-/// The scheduler, for a command in this allocation.
+/// Finds the scheduler for a command that runs in this allocation.
 pub fn target(at: &Surroundings, allocation: Option<u64>) -> Result<Target, Failed> {
     let var = |name: &str| match allocation.filter(|_| name == ALLOCATION_VARIABLE) {
         Some(id) => Some(id.to_string().into()),
@@ -68,7 +69,7 @@ pub fn target(at: &Surroundings, allocation: Option<u64>) -> Result<Target, Fail
     Ok(Target { outage_wait: Some(super::outage::WAIT), ..target })
 }
 
-/// The variables of a command in the running job with this `SLURM_JOB_ID`.
+/// Fetches the environment variables for a command in the running job with this `SLURM_JOB_ID`.
 pub fn variables(target: &Target, id: u64, signals: &Signals) -> Result<Variables, ClusterError> {
     let (job, task) = job_and_task(id);
     let ask = |connection: &mut Connection| {
@@ -82,7 +83,7 @@ pub fn variables(target: &Target, id: u64, signals: &Signals) -> Result<Variable
         .collect())
 }
 
-/// Replaces the variables of the job that this process is in by these.
+/// Replaces the variables of the enclosing job with `variables`.
 pub fn enter(at: &mut Surroundings, variables: &Variables) {
     let is_old = |name: &OsString| {
         is_of_script(name)
@@ -94,7 +95,7 @@ pub fn enter(at: &mut Surroundings, variables: &Variables) {
 }
 
 impl Pending {
-    /// Submits the job; gives its number of tasks too. A detached one stays until it is cancelled.
+    /// Submits the placeholder job, and also returns its number of tasks. A detached job stays until it is cancelled.
     pub fn submit(
         options: &Options,
         at: &Surroundings,
@@ -125,7 +126,7 @@ impl Pending {
         Ok((Self { id: accepted.id, target, follower }, layout.tasks))
     }
 
-    /// Waits until the job runs, and gives its variables. `tell` is called if that takes a while.
+    /// Waits until the job runs, and returns its variables. Calls `notify` if that takes a while.
     pub fn wait(
         &mut self,
         patience_s: Option<u32>,
@@ -138,7 +139,7 @@ impl Pending {
             for update in self.follower.turn() {
                 match update {
                     Update::Record(_, Record::Launched { .. }) | Update::State(..) => {
-                        // It may have been stopped meanwhile, and then its end follows.
+                        // The job may have been stopped meanwhile; then its end is the next update.
                         match variables(&self.target, id, signals) {
                             Err(ClusterError::Refused { .. } | ClusterError::Signal(_)) => {}
                             found => return Ok(found?),
@@ -178,7 +179,7 @@ impl Pending {
         let _ = poll(&mut [connection, PollFd::new(bell, PollFlags::POLLIN)], timeout);
     }
 
-    /// Follows the job to its end, which a verdict brings about; gives its status.
+    /// Follows the job until it ends, and returns its status. A message in `success_mailbox` ends it.
     fn follow(mut self, verdict: &Mailbox<bool>) -> u8 {
         let (mut verdicts, mut sent) = (Vec::new(), None::<Instant>);
         loop {
@@ -203,7 +204,7 @@ impl Pending {
         }
     }
 
-    /// Goes on following the running job in a thread.
+    /// Starts a thread that keeps following the running job.
     pub fn keep(self, variables: Variables) -> Result<Holder, Failed> {
         let no_thread = |why| Failed::own(format!("cannot follow the job: {why}"));
         let (id, verdict, ended) =
@@ -236,7 +237,7 @@ impl Holder {
         pending.keep(variables)
     }
 
-    /// Ends the job, and waits for that.
+    /// Ends the placeholder job, and waits until it has ended.
     pub fn release(self, has_succeeded: bool) {
         self.verdict.push(has_succeeded);
         let _ = crate::signals::let_end(|| self.thread.join());

@@ -1,4 +1,4 @@
-//! Slurm's commands as front ends of dc: dc-from-slurm(7).
+//! Slurm-compatible commands, implemented on dc. See dc-from-slurm(7).
 
 mod command_line;
 mod holder;
@@ -10,7 +10,7 @@ mod srun;
 
 use std::process::ExitCode;
 
-/// The output of `--version`: programs choose their options by the release of Slurm.
+/// The output of `--version`. Programs choose their options by this Slurm release.
 pub const VERSION: &str = concat!("slurm 22.05.8 (dc ", env!("CARGO_PKG_VERSION"), ")");
 
 type Main = fn() -> ExitCode;

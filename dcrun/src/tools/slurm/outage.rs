@@ -1,14 +1,14 @@
-//! How long Slurm's commands wait for a scheduler that is down, and Slurm's words for it. Tools tell an outage from the
-//! end of a job by these words. Times, words and statuses are those of Slurm 22.05 with its controller stopped.
+//! How long the Slurm commands wait for a scheduler that is down, and how they report it. Tools tell an outage from the
+//! end of a job by these messages. Timeouts, messages and statuses match Slurm 22.05 with its controller stopped.
 
 use crate::tools::Failed;
 use dc_client::ClusterError;
 use std::fmt;
 use std::time::Duration;
 
-/// How long Slurm tries one request.
+/// How long Slurm retries one request.
 pub const WAIT: Duration = Duration::from_secs(9);
-/// The wait of commands for which Slurm makes two requests, such as `squeue -j`.
+/// The timeout of commands for which Slurm makes two requests, such as `squeue -j`.
 pub const LONG_WAIT: Duration = WAIT.saturating_mul(2);
 
 const UNKNOWN_OUTCOME: &str = "the request was sent: check whether it took effect before repeating it";
@@ -16,29 +16,29 @@ const UNKNOWN_OUTCOME: &str = "the request was sent: check whether it took effec
 /// Why the scheduler has not answered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SchedulerOutage {
-    /// It accepts connections.
+    /// The scheduler accepts connections, but does not answer.
     is_silent: bool,
-    /// It may have carried out the request.
+    /// The scheduler may have carried out the request.
     is_outcome_unknown: bool,
 }
 
 impl SchedulerOutage {
-    /// Nobody listens.
+    /// The outage in which nothing listens at the scheduler's address.
     pub const DOWN: Self = Self { is_silent: false, is_outcome_unknown: false };
 
-    /// `None`: the failure is no outage.
+    /// Returns `None` if the failure is not an outage.
     pub fn of(failed: &Failed) -> Option<Self> {
         let error = cluster_error(failed)?;
         let is_outcome_unknown = matches!(error, ClusterError::Unknown(_));
         error.is_transient().then(|| Self { is_silent: error.is_silence(), is_outcome_unknown })
     }
 
-    /// The low byte of Slurm's number for the error, which is scancel's status.
+    /// The low byte of Slurm's error number, which scancel uses as its exit status.
     pub fn code(self) -> u8 {
         if self.is_silent { 140 } else { 8 }
     }
 
-    /// dc's own line, which follows Slurm's.
+    /// Returns dc's extra warning, printed after Slurm's message, if the request's outcome is unknown.
     pub fn caution(self) -> Option<&'static str> {
         self.is_outcome_unknown.then_some(UNKNOWN_OUTCOME)
     }
@@ -61,7 +61,7 @@ pub fn cluster_error(failed: &Failed) -> Option<&ClusterError> {
     }
 }
 
-/// The text of a failure, in Slurm's words if it is an outage.
+/// Formats a failure, with Slurm's wording if it is an outage.
 pub fn reason(failed: &Failed) -> String {
     match SchedulerOutage::of(failed) {
         Some(outage) => outage.caution().map_or(outage.to_string(), |caution| format!("{outage}\n{caution}")),

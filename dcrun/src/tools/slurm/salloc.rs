@@ -117,7 +117,7 @@ fn run() -> Result<u8, Failed> {
         as u8)
 }
 
-/// PATH with salloc's own directory first, if it was called by a path: srun is there.
+/// Returns PATH with salloc's own directory first, if salloc was called by a path: srun is there too.
 fn path(at: &Surroundings) -> Option<OsString> {
     let called = std::env::args_os().next()?;
     let directory =
@@ -126,14 +126,14 @@ fn path(at: &Surroundings) -> Option<OsString> {
         .ok()
 }
 
-/// Runs the command to its end, and passes signals on. The keys of a terminal reach it without that.
+/// Runs the command until it ends, and forwards signals. Signals from terminal keys reach it directly.
 fn supervise(
     mut command: Command,
     holder: &Holder,
     on_end: Option<u8>,
     signals: &Signals,
 ) -> std::io::Result<ExitStatus> {
-    // The command would inherit the blocked signals.
+    // Unblock all signals during the spawn: the command would inherit the mask.
     let blocked = SigSet::empty().thread_swap_mask(SigmaskHow::SIG_SETMASK)?;
     let child = command.spawn();
     blocked.thread_set_mask()?;

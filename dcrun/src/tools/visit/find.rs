@@ -1,5 +1,5 @@
-//! Finds a running job from the word that the user has typed: on this machine, at the cluster's scheduler, or at
-//! one that dcrun has started for a Slurm allocation or a hostfile.
+//! Finds the running job that the user named: on this machine, at the cluster's scheduler, or at a private scheduler
+//! that dcrun started for a Slurm allocation or a hostfile.
 
 use super::super::{Failed, NOT_ALL, SchedArgs, filter};
 use super::{Job, Site};
@@ -20,7 +20,7 @@ use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The jobs that a word stands for: one, or a batch script followed by its steps.
+/// Resolves a job number, uuid or directory to one job, or to a batch script followed by its steps.
 pub(super) fn named(sched: &SchedArgs, word: &OsStr) -> Result<Vec<Job>, Failed> {
     let text = word.to_str().unwrap_or_default();
     let (number, _) = text.split_once('_').unwrap_or((text, ""));
@@ -40,7 +40,7 @@ pub(super) fn named(sched: &SchedArgs, word: &OsStr) -> Result<Vec<Job>, Failed>
     by_uuid(sched, record.uuid, format!("the job in {}", quoted(word)))
 }
 
-/// The jobs that `dcrun --list` shows as running.
+/// Returns the jobs that `dcrun --list` shows as running.
 pub(super) fn started_here(sched: &SchedArgs) -> Result<Vec<Job>, Failed> {
     let mut jobs = Vec::new();
     for past in history::listed(&Surroundings::now()?) {
@@ -48,7 +48,7 @@ pub(super) fn started_here(sched: &SchedArgs) -> Result<Vec<Job>, Failed> {
         let Some(uuid) = JobUuid::parse(&past.uuid).filter(|_| is_running) else { continue };
         match by_uuid(sched, uuid, format!("the job in {}", quoted(&past.spool))) {
             Ok(found) => jobs.extend(found),
-            // It waits, or has just ended.
+            // The job is still waiting, or has just ended.
             Err(Failed::Status(..)) => {}
             Err(error) => return Err(error),
         }
@@ -64,7 +64,7 @@ fn by_uuid(sched: &SchedArgs, uuid: JobUuid, title: String) -> Result<Vec<Job>, 
     Ok(vec![Job { uuid, title, sites: vec![Site { name: history::host(), node: None }], tasks: None }])
 }
 
-/// The sockets of the schedulers that dcrun has started. Inside a Slurm job, only that job's.
+/// Returns the sockets of the private schedulers that dcrun started. Inside a Slurm job, only those of that job.
 fn private_sockets() -> Vec<PathBuf> {
     let tag = std::env::var("SLURM_JOB_ID").map(|id| format!("{id}.")).unwrap_or_default();
     let sockets = dc_link::private::OwnDir::all(&tag).map(|directory| directory.join("socket"));
@@ -95,7 +95,7 @@ fn at_schedulers(
     };
     let usual = sched.find(&dc_config::Surroundings::of_environment())?.map_or(Ok(None), ask);
     let sockets = private_sockets().into_iter().filter(|_| sched.sched.is_none());
-    // A socket may be another host's, or that of a scheduler that was killed.
+    // Ignore errors: a socket may belong to another host, or to a scheduler that was killed.
     let private = sockets.filter_map(|socket| {
         ask(SchedArgs { sched: Some(socket.to_str()?.to_owned()), outage_wait: None }.target().ok()?)
             .ok()
@@ -143,7 +143,7 @@ fn with_steps(
         if steps.is_empty() || tasks.is_some() { Vec::new() } else { connection.jobs(steps, false, &())? };
     let mut jobs = Vec::new();
     for row in [row].into_iter().chain(&steps) {
-        // Rows have the indices of an array's tasks; starters know their positions.
+        // Rows carry the array indices of tasks, but starters know only their positions.
         let rows = (0..).map(SubtaskId).zip(connection.subtasks(WhichJob::Id(row.id))?);
         let is_named = |index| tasks.is_none_or(|tasks| tasks.subtask(index).is_some());
         let mut running: Vec<_> =

@@ -1,5 +1,5 @@
-//! Ways into a running job: `dcctl stacks` and `dcrun --overlap`. Both find the job's nodes, and send one request
-//! to its starter on each (`dcd/src/starter/visit/`).
+//! Exec sessions in a running job: `dcctl stacks` and `dcrun --overlap`. Both find the job's nodes, and send one
+//! request to its starter on each.
 
 mod find;
 mod overlap;
@@ -18,29 +18,29 @@ use dcd::starter::visit;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Time for connecting to a node, in ns.
+/// The timeout for connecting to a node, in ns.
 const CONNECT_NS: u64 = 10_000_000_000;
 
-/// A job that has ranks running.
+/// A job with running ranks, in which an exec session can be started.
 struct Job {
     uuid: JobUuid,
-    /// Such as `job 12`.
+    /// The job's label in messages, such as `job 12`.
     title: String,
-    /// In the order of their first ranks.
+    /// The job's hosts, in the order of their first ranks.
     sites: Vec<Site>,
-    /// If tasks of an array were named: their indices.
+    /// If array tasks were selected: the array index of each one's subtask.
     tasks: Option<BTreeMap<SubtaskId, u32>>,
 }
 
-/// A host with ranks of a job.
+/// A host on which ranks of a job run.
 struct Site {
     name: String,
-    /// `None`: dcrun runs the job on this machine.
+    /// How to reach the node; `None` if dcrun runs the job on this machine.
     node: Option<(NodeRow, Arc<Nodes>)>,
 }
 
 impl Site {
-    /// Connects and talks. An error is a line for the user, without the host's name.
+    /// Connects to the job's starter and runs `exchange`. The error is a message for the user, without the host's name.
     fn visit<T>(
         &self,
         job: JobUuid,

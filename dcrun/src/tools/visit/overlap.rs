@@ -22,10 +22,10 @@ use std::io::{self, Write};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStringExt;
 
-/// The fields of [`Cli`] that may be given.
+/// The dcrun options that may be combined with `--overlap`, by their field names.
 const OPTIONS: [&str; 6] = ["overlap", "kernel", "nodelist", "pty", "sched", "quiet"];
 
-/// Returns dcrun's exit status.
+/// Runs `dcrun --overlap` and returns dcrun's exit status.
 pub fn run(cli: Cli, signals: &Signals) -> u8 {
     try_run(cli, signals).unwrap_or_else(|failed| {
         pty::restore();
@@ -85,8 +85,8 @@ fn try_run(cli: Cli, signals: &Signals) -> Result<u8, Failed> {
     Ok(status)
 }
 
-/// The named nodes, or that of the first rank. A step of a script is preferred to the script, because it has the
-/// ranks.
+/// Selects the nodes of `-w`, or else the node of the first rank. A script's step is preferred to the script, because
+/// the step has the ranks.
 fn choose<'a>(jobs: &'a [Job], hosts: Option<&String>) -> Result<Vec<(&'a Job, &'a Site)>, Failed> {
     let all =
         || jobs.iter().skip(1).chain(jobs.first()).flat_map(|job| job.sites.iter().map(move |it| (job, it)));
@@ -102,7 +102,7 @@ fn choose<'a>(jobs: &'a [Job], hosts: Option<&String>) -> Result<Vec<(&'a Job, &
     filter::hosts(hosts)?.into_iter().map(of_name).collect()
 }
 
-/// The command's standard input. A background process has none, because reading its terminal would stop it.
+/// Returns the command's standard input. A background process has none, because reading its terminal would stop it.
 fn input() -> io::Result<Option<OwnedFd>> {
     if pty::is_on() {
         let (reader, mut writer) = io::pipe()?;
@@ -123,7 +123,7 @@ fn input() -> io::Result<Option<OwnedFd>> {
 
 struct Ended {
     status: u8,
-    /// The user has sent a signal, or does not read the output.
+    /// True if no further host should run the command: the user sent a signal or closed the output.
     is_last: bool,
 }
 
@@ -173,7 +173,7 @@ fn follow(
         }
         if let Some(signal) = has_signal.then(|| signals.interrupted()).flatten() {
             let only_passed = [Signal::SIGUSR1, Signal::SIGUSR2, Signal::SIGALRM].map(|it| it as u8);
-            // At the second one dcrun leaves, and the command is killed.
+            // On the second signal dcrun exits, and the command is killed.
             if !only_passed.contains(&signal) && std::mem::replace(&mut is_signalled, true) {
                 return Ok(Ended { status: exit::SIGNAL_BASE + signal, is_last: true });
             }

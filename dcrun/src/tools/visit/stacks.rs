@@ -12,7 +12,7 @@ use std::ffi::OsString;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-/// Nodes that are asked at the same time.
+/// The maximum number of nodes queried at the same time.
 const NODES_MAX: usize = 128;
 
 pub fn run(sched: &SchedArgs, said: &mut Said<'_>, job: Option<OsString>) -> Result<u8, Failed> {
@@ -36,7 +36,7 @@ pub fn run(sched: &SchedArgs, said: &mut Said<'_>, job: Option<OsString>) -> Res
     Ok(status)
 }
 
-/// Returns the backtraces, and the hosts that have failed by their errors.
+/// Returns the merged backtraces, and the hosts that failed, grouped by error message.
 fn collect(job: &Job) -> (Tree<'_>, BTreeMap<String, Vec<&str>>) {
     let (found, next) = (Mutex::new((Tree::default(), BTreeMap::<_, Vec<_>>::new())), AtomicUsize::new(0));
     let lock = || found.lock().unwrap_or_else(PoisonError::into_inner);
@@ -48,7 +48,7 @@ fn collect(job: &Job) -> (Tree<'_>, BTreeMap<String, Vec<&str>>) {
         }
     };
     std::thread::scope(|scope| {
-        // With fewer threads it only takes longer.
+        // A failed spawn is ignored: with fewer threads it only takes longer.
         for _ in 1..job.sites.len().min(NODES_MAX) {
             let _ = std::thread::Builder::new().spawn_scoped(scope, work);
         }

@@ -5,7 +5,7 @@ use super::super::filter::natural;
 use dc_model::cluster::data::Backtrace;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// More hosts are counted instead of named.
+/// The maximum number of hosts named in a list. The rest are only counted.
 const HOSTS_MAX: usize = 4;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -24,7 +24,7 @@ struct Branch<'a> {
 
 #[derive(Default, Debug)]
 pub(super) struct Tree<'a> {
-    /// By whether they are further threads, and by program.
+    /// The root branches, keyed by whether they hold non-main threads, and by program.
     roots: BTreeMap<(bool, String), Branch<'a>>,
     pub has_errors: bool,
 }
@@ -92,7 +92,7 @@ impl Branch<'_> {
     }
 }
 
-/// Such as `0-3,7`.
+/// Formats numbers as ranges, such as `0-3,7`.
 fn ranges(numbers: &BTreeSet<u32>) -> String {
     let numbers: Vec<u32> = numbers.iter().copied().collect();
     let runs = numbers.chunk_by(|a, b| a + 1 == *b).map(|run| match run {

@@ -5,13 +5,13 @@ use dc_model::shown::{plain, shown};
 use std::cmp::Ordering;
 use std::io::{self, Write};
 
-/// The width of a field of `-O` that has no colon.
+/// The width of a `-O` field that specifies none.
 const LONG_WIDTH: usize = 20;
 
 pub struct Field<R> {
-    /// Its letter in `-o`, or a space.
+    /// The field's letter in `-o`, or a space if it has none.
     pub letter: char,
-    /// Its name in `-O`, in any case.
+    /// The field's name in `-O`, matched case-insensitively.
     pub name: &'static str,
     pub header: &'static str,
     pub text: fn(&R) -> String,
@@ -28,7 +28,7 @@ pub const fn field<R>(
 
 pub struct Column<R: 'static> {
     pub field: &'static Field<R>,
-    /// 0: as wide as the value.
+    /// The column's width; 0 means as wide as the value.
     pub width: usize,
     is_right: bool,
     suffix: String,
@@ -39,7 +39,7 @@ pub struct Format<R: 'static> {
     pub columns: Vec<Column<R>>,
 }
 
-/// Splits `.12rest` into alignment, width and rest.
+/// Splits `.12rest` into right alignment, width and the remaining text.
 fn size(text: &str) -> Option<(bool, usize, &str)> {
     let digits = text.strip_prefix('.').unwrap_or(text);
     let (number, rest) = digits.split_at(digits.bytes().take_while(u8::is_ascii_digit).count());
@@ -51,13 +51,13 @@ fn invalid(what: &str, given: &str) -> Failed {
     Failed::own(format!("Invalid {what} format specification: {}", shown(given)))
 }
 
-/// Another user's text, safe for a terminal.
+/// Escapes another user's text so that it is safe to print on a terminal.
 pub fn harmless(text: String) -> String {
     if text.bytes().all(|byte| matches!(byte, b' '..=b'~')) { text } else { plain(&text) }
 }
 
 impl<R> Format<R> {
-    /// Reads `%.18i %j`. `what` names the kind of row for messages.
+    /// Parses a `-o` format such as `%.18i %j`. `what` names the kind of row in error messages.
     pub fn short(given: &str, fields: &'static [Field<R>], what: &str) -> Result<Self, Failed> {
         if given == "%all" {
             let all: Vec<_> =
@@ -76,7 +76,7 @@ impl<R> Format<R> {
         Ok(Self { prefix, columns: columns.collect::<Result<_, _>>()? })
     }
 
-    /// Reads `JobID:.12|,Name`.
+    /// Parses a `-O` format such as `JobID:.12|,Name`.
     pub fn long(given: &str, fields: &'static [Field<R>], what: &str) -> Result<Self, Failed> {
         if given.eq_ignore_ascii_case("all") {
             return Self::short("%all", fields, what);
@@ -122,7 +122,7 @@ impl<R> Format<R> {
     }
 }
 
-/// The keys of `--sort`: fields, each rising or falling.
+/// The keys of `--sort`: each field, with whether it is descending.
 pub struct Sort<R: 'static>(Vec<(&'static Field<R>, bool)>);
 
 impl<R> Sort<R> {
@@ -138,7 +138,7 @@ impl<R> Sort<R> {
         Ok(Self(keys))
     }
 
-    /// A stable sort. `number` gives the order of fields whose text does not, such as durations.
+    /// Sorts rows stably. `number` returns a numeric key for fields whose text does not sort, such as durations.
     pub fn apply(&self, rows: Vec<R>, number: impl Fn(char, &R) -> Option<u64>) -> Vec<R> {
         let key = |field: &Field<R>, row: &R| match number(field.letter, row) {
             Some(number) => (number, Vec::new()),

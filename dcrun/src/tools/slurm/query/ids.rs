@@ -5,14 +5,14 @@ use dc_model::job::Array;
 use dc_model::slurm;
 use std::collections::BTreeMap;
 
-/// Slurm writes a list with a step only above this many tasks.
+/// Slurm abbreviates a task list with a stride (`1-99:2`) only above this many tasks.
 const LISTED_MAX: u32 = 10;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Id {
     pub job: u64,
     pub tasks: Option<Array>,
-    /// The text behind the dot.
+    /// The step's label, after the dot.
     pub step: Option<String>,
 }
 
@@ -36,12 +36,12 @@ impl Id {
     }
 }
 
-/// The ids of a filter, by job; without any it accepts all jobs.
+/// A filter of job ids, grouped by job. An empty filter accepts all jobs.
 #[derive(Default, Debug)]
 pub struct Ids(BTreeMap<u64, Vec<Id>>);
 
 impl Ids {
-    /// The error is the word that is no id.
+    /// Parses lists of ids. The error is the first invalid word.
     pub fn parse<'a>(lists: impl IntoIterator<Item = &'a String>) -> Result<Self, &'a str> {
         let mut ids = Self::default();
         for word in lists.into_iter().flat_map(|list| list.split_whitespace()).flat_map(filter::items) {
@@ -51,7 +51,7 @@ impl Ids {
         Ok(ids)
     }
 
-    /// The ids of jobs and tasks, and those of steps.
+    /// Splits the filter into the ids of jobs and tasks, and the ids of steps.
     pub fn split(&self) -> [Self; 2] {
         let mut both = [Self::default(), Self::default()];
         for id in self.all() {
@@ -60,7 +60,7 @@ impl Ids {
         both
     }
 
-    /// The ids of the jobs that these are, or are parts of.
+    /// Widens the filter to the whole jobs that its ids belong to.
     pub fn whole_jobs(&self) -> Self {
         Self(self.0.keys().map(|job| (*job, vec![Id { job: *job, tasks: None, step: None }])).collect())
     }
@@ -69,7 +69,7 @@ impl Ids {
         self.0.is_empty()
     }
 
-    /// Whether only some tasks of this job are named.
+    /// Whether the filter selects only some tasks of this job.
     pub fn names_tasks(&self, job: u64) -> bool {
         self.narrow(job, None).is_none()
     }
@@ -82,7 +82,7 @@ impl Ids {
         self.0.values().flatten()
     }
 
-    /// The accepted part of a job's tasks; `None`: nothing of it is accepted.
+    /// Returns the accepted subset of a job's tasks, or `None` if nothing of the job is accepted.
     pub fn narrow(&self, job: u64, tasks: Option<Array>) -> Option<Option<Array>> {
         let Some(ids) = self.0.get(&job) else { return self.0.is_empty().then_some(tasks) };
         let Some(named) = ids.iter().map(|id| id.tasks.as_ref()).collect::<Option<Vec<_>>>() else {
@@ -105,12 +105,12 @@ impl Ids {
     }
 }
 
-/// The only index of a set.
+/// Returns the task index if the set has exactly one.
 pub fn single(tasks: Option<&Array>) -> Option<u32> {
     tasks.filter(|tasks| tasks.count() == 1)?.indices().next()
 }
 
-/// `3,5,7-9`. Only a long list with equal steps is written `1-99:2`.
+/// Formats tasks as `3,5,7-9`. Only a long list with a constant stride is written as `1-99:2`.
 pub fn task_list(tasks: &Array) -> String {
     if tasks.step() > 1 && tasks.count() > LISTED_MAX {
         return tasks.items().map(|(_, text)| text).collect();

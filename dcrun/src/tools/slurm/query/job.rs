@@ -1,4 +1,4 @@
-//! Jobs as Slurm lists them: a row for each job, each task of an array that has started, and the waiting tasks.
+//! Jobs as Slurm lists them: one row per job, one per started array task, and one for an array's waiting tasks.
 
 use super::ids::{self, Ids};
 use super::state::{PENDING, State};
@@ -21,11 +21,11 @@ pub struct Job {
     pub state: State,
     pub setup: Rc<Setup>,
     pub unit: Unit,
-    /// Its tasks were named singly.
+    /// The filter selected individual tasks of this job.
     is_narrowed: bool,
 }
 
-/// The selected jobs, without steps.
+/// Fetches the selected jobs, without steps.
 pub fn list(
     connection: &mut Connection,
     setup: Setup,
@@ -57,7 +57,7 @@ pub fn list(
     Ok(jobs)
 }
 
-/// As [`list`], without jobs and tasks that ended before Slurm's MinJobAge.
+/// Like [`list`], but omits jobs and tasks that ended longer ago than Slurm's MinJobAge.
 pub fn list_recent(
     connection: &mut Connection,
     setup: Setup,
@@ -81,7 +81,7 @@ pub fn is_known(connection: &mut Connection, setup: Setup, ids: &Ids) -> Result<
     Ok(!list_recent(connection, setup, selection, &ids.whole_jobs())?.is_empty())
 }
 
-/// The books' entries for any number of jobs.
+/// Fetches the accounting entries of any number of jobs, in several queries if needed.
 pub fn entries(connection: &mut Connection, query: &Query) -> Result<Vec<Entry>, Failed> {
     if query.ids.is_empty() {
         return Ok(connection.entries(query.clone())?);
@@ -93,7 +93,7 @@ pub fn entries(connection: &mut Connection, query: &Query) -> Result<Vec<Entry>,
     Ok(all)
 }
 
-/// Adds from the books the nodes of ended jobs and the ended tasks of arrays.
+/// Adds the nodes of ended jobs, and the ended tasks of arrays, from the accounting database.
 fn add_ends(connection: &mut Connection, details: &mut [Detail]) -> Result<(), Failed> {
     let has_ends = |job: &&mut Detail| job.is_array || job.runs.iter().any(|run| run.ended_ms > 0);
     let mut jobs: BTreeMap<_, _> = details.iter_mut().filter(has_ends).map(|job| (job.id, job)).collect();
@@ -102,7 +102,7 @@ fn add_ends(connection: &mut Connection, details: &mut [Detail]) -> Result<(), F
     }
     let ids = jobs.keys().copied().collect();
     let query = Query { ids, without_steps: true, until_ms: NOT_ENDED, ..Query::default() };
-    // A task that has changed its state between the two answers is listed in its earlier state.
+    // A task that changed its state between the two answers is listed in the earlier state.
     let open: BTreeMap<u64, BTreeSet<u32>> = jobs
         .iter()
         .map(|(id, job)| (*id, job.runs.iter().flat_map(|run| &run.tasks).flat_map(Array::indices).collect()))
@@ -136,21 +136,21 @@ fn add_ends(connection: &mut Connection, details: &mut [Detail]) -> Result<(), F
     Ok(())
 }
 
-/// A step: a job in a script's allocation.
+/// A job step: a job that runs in a script's allocation.
 pub struct Step {
     pub detail: Detail,
     pub job: u64,
     pub task: Option<u32>,
-    /// The text behind the dot.
+    /// The step's label, which follows the dot in its id.
     pub label: String,
 }
 
-/// The number of an srun. A dcrun has none, and is named after its job.
+/// Returns a step's label: the number of an srun, or `dcrun` and the job id for a dcrun, which has no number.
 pub fn step_label(number: Option<u32>, id: u64) -> String {
     number.map_or_else(|| format!("dcrun{id}"), |number| number.to_string())
 }
 
-/// The steps that have not ended, of these jobs or of all.
+/// Fetches the unfinished steps of these jobs, or of all jobs if `ids` is empty.
 pub fn steps(connection: &mut Connection, ids: Vec<u64>) -> Result<Vec<Step>, Failed> {
     let all = connection.details(Selection { ids, steps: true, ..Selection::default() })?;
     let steps = all.into_iter().filter_map(|detail| {
@@ -165,13 +165,13 @@ pub fn node_wants(job: &Detail) -> &NodeWants {
     job.wants.holds.as_ref().map_or(&job.wants.nodes, |holds| &holds.nodes)
 }
 
-/// The nodes that a job, or each task of an array, asks for.
+/// Returns the number of nodes that a job, or each task of an array, requests.
 pub fn nodes_asked(job: &Detail) -> u32 {
     let lanes = if job.is_array { job.wants.policy().lanes_or(job.ranks) } else { 1 };
     (node_wants(job).nodes_min / lanes).max(1)
 }
 
-/// A file's name; placeholders stay where their values are not known yet.
+/// Returns the path of one of a job's standard streams. Placeholders whose values are not known yet stay in it.
 pub fn file(job: &Detail, task: Option<u32>, node: &str, pattern: fn(&Files) -> &String) -> String {
     let Some(files) = &job.files else { return String::new() };
     let Ok(parsed) = Pattern::parse(pattern(files).as_bytes()) else { return "/dev/null".to_owned() };
@@ -191,7 +191,7 @@ pub fn file(job: &Detail, task: Option<u32>, node: &str, pattern: fn(&Files) -> 
 }
 
 impl Job {
-    /// A row for each of its tasks.
+    /// Expands the row into one row per array task.
     pub fn unfold(mut self) -> Vec<Self> {
         let Some(tasks) = self.run.tasks.take() else { return vec![self] };
         let task = |index| Self {
@@ -209,20 +209,20 @@ impl Job {
         slurm::job_id(self.detail.id, self.task())
     }
 
-    /// The most tasks at a time, if that is fewer than all.
+    /// The maximum number of concurrent array tasks, if that is fewer than all.
     pub fn throttle(&self) -> Option<u32> {
         Some(self.detail.ranks)
             .filter(|ranks| self.detail.is_array && *ranks < self.detail.wants.ticket.subtasks)
     }
 
-    /// `3`, or `3-9%2`.
+    /// Formats the row's array tasks, such as `3` or `3-9%2`.
     pub fn tasks(&self) -> Option<String> {
         let list = ids::task_list(self.run.tasks.as_ref()?);
         let limit = self.throttle().filter(|_| self.task().is_none() && !self.is_narrowed);
         Some(limit.map_or_else(|| list.clone(), |limit| format!("{list}%{limit}")))
     }
 
-    /// `12`, `12_3` or `12_[3-9%2]`.
+    /// Formats the job id, such as `12`, `12_3` or `12_[3-9%2]`.
     pub fn id(&self) -> String {
         match self.tasks() {
             None => self.detail.id.to_string(),
@@ -235,7 +235,7 @@ impl Job {
         super::partition(&self.detail.wants.ticket.queue)
     }
 
-    /// A waiting job may have several.
+    /// The job's partitions, comma-separated. Only a pending job can have several.
     pub fn partitions(&self) -> String {
         let all =
             if self.state == PENDING { self.detail.wants.policy().queues.join(",") } else { String::new() };
@@ -263,7 +263,7 @@ impl Job {
         if has > 0 { has } else { nodes_asked(&self.detail) }
     }
 
-    /// Its tasks, and the cores of each.
+    /// The job's number of tasks, and the cores per task.
     pub fn task_counts(&self) -> Option<(u32, u32)> {
         let (tasks, cores) = self.detail.files.as_ref()?.tasks?;
         let usual = if super::job_fields::is_script(self) { self.node_count() } else { self.detail.ranks };
@@ -274,7 +274,7 @@ impl Job {
         self.run.nodes.iter().min_by_key(|name| dc_model::hostlist::order(name)).map_or("", String::as_str)
     }
 
-    /// When it started, or may start; 0: unknown.
+    /// When the job started or may start; 0 if unknown.
     pub fn start_ms(&self) -> u64 {
         match self.run.started_ms {
             0 if self.state.has_ended() => self.run.ended_ms,
@@ -283,7 +283,7 @@ impl Job {
         }
     }
 
-    /// When it ended, or reaches its limit; 0: unknown.
+    /// When the job ended or will reach its time limit; 0 if unknown.
     pub fn end_ms(&self) -> u64 {
         match (self.run.ended_ms, self.start_ms(), self.detail.limit_ms) {
             (0, 0, _) | (0, _, 0) => 0,
@@ -292,7 +292,7 @@ impl Job {
         }
     }
 
-    /// Since when it waits only for cores; 0: it waits for more.
+    /// Since when the job has waited only for cores; 0 while something else blocks it.
     pub fn eligible_ms(&self) -> u64 {
         let is_blocked = ["JobHeldUser", "JobHeldAdmin", "Dependency", NEVER_SATISFIED, "JobArrayTaskLimit"]
             .contains(&self.reason());

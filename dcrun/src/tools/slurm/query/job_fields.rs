@@ -154,7 +154,7 @@ pub const FIELDS: &[Field<Job>] = &[
     field(' ', "tres-per-task", "TRES_PER_TASK", none),
 ];
 
-/// The order of fields whose text does not sort.
+/// Returns a numeric sort key for fields whose text does not sort.
 pub fn number(letter: char, job: &Job) -> Option<u64> {
     let late = |ms| if ms == 0 { u64::MAX } else { ms };
     Some(match letter {
@@ -172,12 +172,12 @@ pub fn number(letter: char, job: &Job) -> Option<u64> {
 }
 
 impl Job {
-    /// The text of a field, by its letter.
+    /// Formats the squeue field with this letter.
     pub fn text(&self, letter: char) -> String {
         FIELDS.iter().find(|field| field.letter == letter).map(|field| (field.text)(self)).unwrap_or_default()
     }
 
-    /// Whether a filter accepts one of the names in a field. A license has its count behind a colon.
+    /// Whether a filter accepts one of the names in a field. A license's `:count` suffix is ignored.
     pub fn passes(&self, filter: Option<&str>, letter: char) -> bool {
         let accepts = |item: &str| super::accepts(filter, item.split(':').next().unwrap_or_default());
         filter.is_none() || self.text(letter).split(',').any(accepts)

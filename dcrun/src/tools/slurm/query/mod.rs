@@ -29,7 +29,7 @@ use std::io::{self, BufWriter, Write};
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// Slurm's status for any error.
+/// Slurm's exit status for any error.
 const ERROR: u8 = 1;
 
 pub fn sacct() -> ExitCode {
@@ -81,7 +81,7 @@ pub(super) fn bare_error(said: &mut Said<'_>, text: &str) -> Result<u8, Failed> 
     Ok(ERROR)
 }
 
-/// Reports an outage by the lines of `words`, which also gives the status. Other results pass.
+/// If `ended` is an outage, prints the lines that `words` returns, and returns its status. Other results pass through.
 fn in_outage(
     ended: Result<u8, Failed>,
     said: &mut Said<'_>,
@@ -94,7 +94,7 @@ fn in_outage(
     Ok(status)
 }
 
-/// The usual words of an outage: the call of Slurm's library that has failed, and why.
+/// Makes Slurm's usual outage message: the library call that failed, and why.
 fn failed_call(call: &str) -> impl FnOnce(SchedulerOutage) -> (String, u8) {
     move |outage| (format!("{call}: {outage}"), ERROR)
 }
@@ -131,7 +131,7 @@ impl Common {
         self.dial_within(Some(outage::WAIT))
     }
 
-    /// Slurm's words when its accounting daemon is down, which is the scheduler in dc.
+    /// Returns Slurm's message for an unreachable accounting daemon. In dc, the scheduler does the accounting.
     fn books_outage(&self, name: &str) -> String {
         let place = self.sched.target().map_or_else(|_| "localhost".to_owned(), |target| target.shown());
         format!(
@@ -152,17 +152,17 @@ impl Common {
     }
 }
 
-/// The words of a list with commas between.
+/// Splits a comma-separated list into trimmed, non-empty items.
 fn items(list: Option<&str>) -> impl Iterator<Item = &str> {
     list.unwrap_or_default().split(',').map(str::trim).filter(|word| !word.is_empty())
 }
 
-/// Whether a filter accepts a value; a filter that was not given accepts all.
+/// Whether a comma-separated filter contains a value. An absent filter accepts everything.
 fn accepts(filter: Option<&str>, value: &str) -> bool {
     filter.is_none() || items(filter).any(|word| word == value)
 }
 
-/// Gives an option that is missing the value of its environment variable.
+/// Fills an unset option from its environment variable.
 fn default_from(option: &mut Option<String>, variable: &str) {
     if option.is_none() {
         *option = std::env::var(variable).ok().filter(|value| !value.is_empty());
@@ -173,7 +173,8 @@ fn partition(queue: &str) -> &str {
     if queue.is_empty() { ONLY_PARTITION } else { queue }
 }
 
-/// Runs `show` once, or every so many seconds, also through an outage, in which `call` is said to fail.
+/// Runs `show` once, or every `seconds` seconds. An outage is reported as a failure of `call`, and does not end the
+/// repetition.
 fn repeat(
     seconds: Option<u32>,
     call: &str,

@@ -11,7 +11,7 @@ use dc_model::hostlist::order;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-/// Nodes that differ in one of these fields get lines of their own.
+/// Nodes that differ in one of these fields get separate lines.
 pub const SPLITTING: &[&str] = &[
     "Available",
     "DefaultTime",
@@ -30,7 +30,7 @@ pub const SPLITTING: &[&str] = &[
     "StateLong",
     "Time",
 ];
-/// The same with `--exact`; else a line shows their range.
+/// Fields that separate nodes only with `--exact`. Otherwise a line shows their range.
 pub const RANGED: &[&str] = &["Cores", "CPUs", "CPUsLoad", "Memory", "SocketCoreThread"];
 
 pub struct Node {
@@ -41,13 +41,13 @@ pub struct Node {
 #[derive(Clone)]
 pub struct Group {
     pub queue: Rc<QueueRow>,
-    /// The queue's place in dc.toml.
+    /// The queue's position in dc.toml.
     pub position: usize,
     pub setup: Rc<Setup>,
     pub nodes: Vec<Rc<Node>>,
 }
 
-/// Each partition with all its nodes, and all nodes.
+/// Fetches each partition with its nodes, and the list of all nodes.
 pub fn partitions(connection: &mut Connection, setup: Setup) -> Result<(Vec<Group>, Vec<Rc<Node>>), Failed> {
     let mut rows = connection.all_nodes(&())?;
     rows.sort_by(|a, b| order(&a.name).cmp(&order(&b.name)));
@@ -71,7 +71,7 @@ pub fn partitions(connection: &mut Connection, setup: Setup) -> Result<(Vec<Grou
     Ok((queues.into_iter().enumerate().map(group).collect(), nodes))
 }
 
-/// Slurm's states, short and long, in the order of sinfo's lines.
+/// Slurm's node states as short and long names, in the order of sinfo's lines.
 pub const STATES: [(&str, &str); 6] = [
     ("down", "down"),
     ("drng", "draining"),
@@ -82,7 +82,7 @@ pub const STATES: [(&str, &str); 6] = [
 ];
 
 impl Node {
-    /// Its state apart from a drain.
+    /// The node's Slurm state, ignoring a drain.
     pub fn base(&self) -> &'static str {
         match self.row.cores_used {
             _ if self.row.state == NodeState::Lost => "down",
@@ -92,7 +92,7 @@ impl Node {
         }
     }
 
-    /// Its index in [`STATES`].
+    /// The index of the node's state in [`SLURM_NODE_STATES`].
     pub fn state(&self) -> usize {
         let long = match self.row.state {
             NodeState::Draining => "draining",
@@ -102,7 +102,7 @@ impl Node {
         STATES.iter().position(|state| state.1 == long).unwrap_or(0)
     }
 
-    /// The mark behind its state, and the name of that flag.
+    /// The suffix of the node's state, such as `*`, and the name of that flag.
     pub fn flag(&self) -> (&'static str, Option<&'static str>) {
         match self.row.state {
             NodeState::Up => ("", None),
@@ -113,7 +113,7 @@ impl Node {
         }
     }
 
-    /// `mixed+drain`.
+    /// Formats the state with its flag, such as `mixed+drain`.
     pub fn complete_state(&self) -> String {
         self.flag().1.iter().fold(self.base().to_owned(), |base, flag| format!("{base}+{flag}"))
     }
@@ -161,7 +161,7 @@ impl Group {
         hosts(self.nodes.iter().map(|node| &*node.row.name))
     }
 
-    /// A value that its nodes share.
+    /// Formats a value that all nodes of the group share.
     fn shared(&self, text: fn(&Node) -> String) -> String {
         self.nodes.first().map_or_else(|| "n/a".to_owned(), |node| text(node))
     }
@@ -171,7 +171,7 @@ impl Group {
         (values().min().unwrap_or(0), values().max().unwrap_or(0))
     }
 
-    /// `4`, or `4+` if some nodes have more.
+    /// Formats the group's minimum: `4`, or `4+` if some nodes have more.
     fn least(&self, value: fn(&NodeRow) -> u64) -> String {
         let (min, max) = self.bounds(value);
         format!("{min}{}", if min < max { "+" } else { "" })
@@ -181,7 +181,7 @@ impl Group {
         self.least(|row| row.cores.into())
     }
 
-    /// Allocated, idle, other and all: of cores, or of nodes.
+    /// Returns the allocated, idle, other and total counts, of cores or of nodes.
     fn counts(&self, of_cores: bool) -> [String; 4] {
         let mut counts = [0u64; 4];
         for node in &self.nodes {

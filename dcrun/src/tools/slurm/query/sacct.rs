@@ -1,4 +1,4 @@
-//! `sacct`: the books, and the waiting jobs that they lack.
+//! `sacct`: lists jobs from the accounting database, plus the pending jobs that it lacks.
 
 use super::ids::Ids;
 use super::job::{self, Job};
@@ -23,7 +23,7 @@ const USUAL: &str = "JobID,JobName,Partition,Account,AllocCPUS,State,ExitCode";
 const BRIEF: &str = "JobID,State,ExitCode";
 const LONG: &str = "JobID,JobIDRaw,JobName,Partition,MaxRSS,AveCPU,NTasks,AllocCPUS,Elapsed,State,ExitCode,ReqMem,\
                     ReqTRES,AllocTRES";
-/// The books' `kernel` of a batch script.
+/// The value of the accounting field `kernel` for a batch script.
 const SCRIPT: &str = "(script)";
 
 #[derive(Parser, Debug)]
@@ -133,7 +133,8 @@ fn list(cli: &Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
     };
     let (mut connection, setup) = cli.common.dial()?;
     let cluster: Rc<str> = setup.name.as_str().into();
-    // The scheduler is asked before the books, so that a job that starts in between is in one of the answers.
+    // Query the scheduler before the accounting database, so that a job that starts in between is in one of the
+    // answers.
     let open = job::list(&mut connection, setup.clone(), selection.clone(), &ids)?;
     let mut entries = booked(&mut connection, &selection, &ids, window)?;
     add_missing(&mut entries, &open);
@@ -190,7 +191,7 @@ fn list(cli: &Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
     Ok(0)
 }
 
-/// The books' jobs and tasks, without steps and the totals of arrays.
+/// Fetches the accounting entries of jobs and tasks, without steps and array totals.
 fn booked(
     connection: &mut Connection,
     selection: &Selection,
@@ -214,7 +215,7 @@ fn booked(
     Ok(entries)
 }
 
-/// Adds the jobs that had not begun.
+/// Adds entries for the jobs that have not started, which the accounting database lacks.
 fn add_missing(entries: &mut Vec<Entry>, open: &[Job]) {
     let booked: BTreeSet<u64> = entries.iter().map(|entry| entry.id).collect();
     entries.extend(open.iter().filter(|job| !booked.contains(&job.detail.id)).map(entry_of));
@@ -249,7 +250,7 @@ fn entry_of(job: &Job) -> Entry {
 
 type Steps = BTreeMap<(u64, Option<u32>), Vec<Entry>>;
 
-/// The steps of each job or task, in their order.
+/// Fetches the steps of each job or task, in order.
 fn steps_of(connection: &mut Connection, rows: &[Row]) -> Result<Steps, Failed> {
     let scripts = rows.iter().filter(|row| row.entry.kernel == SCRIPT && row.entry.started_ms > 0);
     let ids: BTreeSet<u64> = scripts.map(|row| row.id).collect();
@@ -272,7 +273,7 @@ fn steps_of(connection: &mut Connection, rows: &[Row]) -> Result<Steps, Failed> 
     Ok(steps)
 }
 
-/// A job's row, then those of its script and its steps.
+/// Returns a job's row, followed by the rows of its script and its steps.
 fn with_steps(mut job: Row, steps: Vec<Entry>) -> Vec<Row> {
     if job.entry.started_ms == 0 {
         return vec![job];
@@ -325,7 +326,7 @@ impl Cli {
         if given.is_empty() { usual() } else { given.join(",") }
     }
 
-    /// From and until when, in ms. Slurm's defaults depend on `-j` and `-s`.
+    /// Returns the start and end of the time window, in ms. Slurm's defaults depend on `-j` and `-s`.
     fn window(&self, now: &Zoned) -> Result<(u64, u64), Failed> {
         let ms = |given: &str| {
             let at = time(given, now)
@@ -350,7 +351,7 @@ impl Cli {
     }
 }
 
-/// The times of dcacct, and Slurm's `MMDD[YY]`, `MM/DD[/YY]`, `MM.DD[.YY]` and `DATE-HH:MM`.
+/// Parses dcacct's time formats, and Slurm's `MMDD[YY]`, `MM/DD[/YY]`, `MM.DD[.YY]` and `DATE-HH:MM`.
 fn time(given: &str, now: &Zoned) -> Option<jiff::Timestamp> {
     let (day, clock) = given
         .rsplit_once('-')

@@ -1,4 +1,4 @@
-//! The fields of sacct. Of two that begin with an abbreviation, the first is meant.
+//! The fields of sacct. An ambiguous abbreviation means the first field that matches.
 
 use super::ids;
 use super::job::{self, Job};
@@ -12,7 +12,7 @@ use dc_model::job::Array;
 use dc_model::{Counts, slurm};
 use std::rc::Rc;
 
-/// Fields that the books lack: they are empty or less exact once the scheduler has forgotten a job.
+/// Fields that the accounting database lacks. They are empty or less exact once the scheduler has forgotten a job.
 pub const OF_SCHEDULER: &[&str] = &["AllocTRES", "Priority", "ReqCPUS", "ReqTRES"];
 pub const OF_FILES: &[&str] = &["StdErr", "StdIn", "StdOut", "WorkDir"];
 
@@ -22,7 +22,7 @@ pub struct Row {
     /// The job that the row belongs to, and its tasks.
     pub id: u64,
     pub tasks: Option<Array>,
-    /// `batch`, or a step's number.
+    /// The step's label: `batch` or a number. `None` in the row of the job itself.
     pub step: Option<String>,
     pub state: State,
     pub job: Option<Rc<Job>>,
@@ -47,7 +47,7 @@ impl Row {
         })
     }
 
-    /// A value that the rows of steps leave empty.
+    /// Formats a value that is shown for jobs and left empty for steps.
     fn of_job(&self, text: impl ToString) -> String {
         if self.step.is_none() { text.to_string() } else { String::new() }
     }
@@ -56,7 +56,7 @@ impl Row {
         if self.step.is_some() { text.to_string() } else { String::new() }
     }
 
-    /// A field of squeue.
+    /// Formats the squeue field with this letter.
     fn listed(&self, letter: char) -> String {
         self.of_job(
             self.job.as_ref().map(|job| job.text(letter)).filter(|text| text != NULL).unwrap_or_default(),
@@ -133,7 +133,7 @@ fn node_list(row: &Row) -> String {
     values::or(&values::hosts(row.entry.nodelist.split_terminator(',')), "None assigned")
 }
 
-/// A value that dc does not measure.
+/// The empty value of a field that dc does not measure.
 fn blank(_: &Row) -> String {
     String::new()
 }

@@ -1,4 +1,5 @@
-//! `sacctmgr list`: a user's accounts, the QOS and the cluster. It changes nothing: dc.toml has the accounts.
+//! `sacctmgr list`: shows a user's accounts, the QOS and the cluster. Read-only, because accounts are defined in
+//! dc.toml.
 
 use super::table::{Field, Style, Table, field};
 use super::{Common, ERROR, accepts, in_outage, values};

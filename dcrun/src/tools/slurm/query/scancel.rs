@@ -1,4 +1,4 @@
-//! `scancel`.
+//! `scancel`: cancels or signals jobs, array tasks and steps.
 
 use super::ids::Ids;
 use super::job::{self, Job};
@@ -147,7 +147,7 @@ fn cancel_selected(cli: &Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
             false => cli.send(&mut connection, &jobs, ids, signal)?,
         });
     }
-    // Slurm reports no error for the jobs of others that only a filter selects.
+    // Slurm reports no error for other users' jobs that are selected only by a filter.
     errors.retain(|(_, why)| is_named || uids.is_some() || why != DENIED);
     let mut status = if errors.is_empty() { 0 } else { ERROR };
     if !cli.quiet && !has_filter && (!is_cancel || cli.verbose > 0) {
@@ -172,7 +172,7 @@ fn note<T>(errors: &mut Errors, id: String, answer: Result<T, ClusterError>) -> 
     Ok(())
 }
 
-/// Of an array that is selected by states or nodes, only the listed tasks are cancelled.
+/// Cancels jobs. If an array is selected by state or node, only its listed tasks are cancelled.
 fn cancel_jobs(
     connection: &mut Connection,
     jobs: &[Job],
@@ -204,7 +204,7 @@ fn cancel_jobs(
             connection.order(|request| FromClient::CancelTasks { request, job, tasks }),
         )?;
     }
-    // Tasks that have ended since they were listed are no error.
+    // A task that ended after it was listed is not an error.
     errors.retain(|(_, why)| why == DENIED);
     Ok(errors)
 }
@@ -237,7 +237,7 @@ impl Cli {
         self.full |= is_set("SCANCEL_FULL");
     }
 
-    /// Signals scripts and steps; without a signal it cancels the steps.
+    /// Signals scripts and steps. Without a signal, cancels the steps.
     fn send(
         &self,
         connection: &mut Connection,

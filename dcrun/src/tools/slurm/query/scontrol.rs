@@ -1,4 +1,4 @@
-//! `scontrol`.
+//! `scontrol`: shows and changes jobs and nodes.
 
 use super::ids::{Id, Ids};
 use super::job::{self, Job};
@@ -16,9 +16,9 @@ use dc_model::shown::shown;
 use dc_model::{hostlist, timespec};
 
 const INVALID: &str = "Invalid job id specified";
-/// Slurm's reason for any change of a job that its controller has not answered.
+/// Slurm's message for any job change that its controller has not answered.
 const UNEXPECTED: &str = "Unexpected message received";
-/// In the order in which abbreviations are tried.
+/// The subcommands, in the order in which abbreviations are tried.
 const COMMANDS: &[&str] = &[
     "show",
     "hold",
@@ -70,7 +70,7 @@ pub struct Cli {
     common: Common,
 }
 
-/// The keyword that a word abbreviates.
+/// Returns the keyword that a word abbreviates.
 fn keyword(word: &str, known: &[&'static str]) -> Option<&'static str> {
     let word = word.to_lowercase();
     known
@@ -105,14 +105,14 @@ pub fn run(cli: Cli, said: &mut Said<'_>) -> Result<u8, Failed> {
     }
 }
 
-/// Slurm's lines for jobs that were not changed because of an outage; `more` follows each.
+/// Formats Slurm's lines for jobs that an outage left unchanged. `more` follows each line.
 fn unchanged(words: &[String], more: &str) -> String {
     let jobs = words.iter().flat_map(|list| filter::items(list));
     let jobs = jobs.map(|word| word.split_once('=').map_or(word, |(_, value)| value));
     jobs.map(|job| format!("{UNEXPECTED} for job {}\n{more}", shown(job))).collect()
 }
 
-/// `show hostnames`, `hostlist` and `hostlistsorted`: they need no scheduler.
+/// Runs `show hostnames`, `hostlist` or `hostlistsorted`, which need no scheduler.
 fn show_hosts(entity: &str, given: Option<String>, said: &mut Said<'_>) -> Result<u8, Failed> {
     let own = || ["SLURM_JOB_NODELIST", "SLURM_NODELIST"].iter().find_map(|name| std::env::var(name).ok());
     let mut list = given.or_else(|| own().filter(|_| entity == "hostnames")).unwrap_or_default();
@@ -131,7 +131,7 @@ fn show_hosts(entity: &str, given: Option<String>, said: &mut Said<'_>) -> Resul
     Ok(0)
 }
 
-/// A time limit that is given as `+TIME` or `-TIME`, in minutes and seconds.
+/// Resolves a relative time limit (`+TIME` or `-TIME`) to `MINUTES:SECONDS`.
 fn changed_limit(job: &Job, value: &str) -> Result<String, String> {
     let Some(span) = value.strip_prefix(['+', '-']) else { return Ok(value.to_owned()) };
     let ms = timespec::parse(span).map_err(|error| error.to_string())?.map_or(0, |span| span.ms);
@@ -144,7 +144,7 @@ fn changed_limit(job: &Job, value: &str) -> Result<String, String> {
 }
 
 impl Cli {
-    /// Sends one request; `call` is Slurm's name for it.
+    /// Sends one request. `call` is Slurm's name for it in an outage message.
     fn order(
         &self,
         said: &mut Said<'_>,
@@ -259,7 +259,7 @@ impl Cli {
         answer.map(|_| 0)
     }
 
-    /// Changes each of some jobs, which are named by ids or as `name=NAME`.
+    /// Changes the jobs that are selected by id or by `name=NAME`.
     fn change(
         &self,
         words: &[String],
@@ -367,7 +367,7 @@ impl Cli {
     }
 }
 
-/// Changes the jobs that one word names; gives the reasons why some were not changed.
+/// Changes the jobs that one argument selects. Returns the reasons why some were not changed.
 fn apply(
     connection: &mut Connection,
     jobs: &[Job],

@@ -12,7 +12,7 @@ use dc_model::cluster::{LicenseRow, ReservationRow};
 
 pub const NO_RESERVATIONS: &str = "No reservations in the system";
 
-/// A record's lines.
+/// The lines of one `scontrol show` record.
 pub type Record = Vec<String>;
 
 pub fn print(said: &mut Said<'_>, record: Record, in_one_line: bool) -> Result<(), Failed> {
@@ -77,7 +77,7 @@ pub fn job(job: &Job) -> Record {
     lines
 }
 
-/// `,gres/gpu=4,gres/gpu:a100=4`: the devices of some nodes.
+/// Formats the devices of some nodes as a TRES suffix, such as `,gres/gpu=4,gres/gpu:a100=4`.
 fn devices<'a>(all: impl Iterator<Item = &'a Counts>) -> String {
     let mut sums = std::collections::BTreeMap::<&str, u64>::new();
     for (name, count) in all.flat_map(Counts::iter) {
@@ -162,7 +162,7 @@ pub fn license(it: &LicenseRow) -> Record {
     ]
 }
 
-/// State, start, end, duration and nodes.
+/// Returns a reservation's state, start, end, duration and nodes.
 fn reservation_values(it: &ReservationRow) -> [String; 5] {
     let is_active = (it.from_ms..it.until_ms).contains(&(jiff::Timestamp::now().as_millisecond() as u64));
     [
@@ -184,7 +184,7 @@ pub fn reservation(it: &ReservationRow) -> Record {
     ]
 }
 
-/// `sinfo -T`.
+/// Prints the reservations as `sinfo -T` does.
 pub fn reservation_table(
     all: &[ReservationRow],
     has_header: bool,

@@ -1,4 +1,4 @@
-//! `sinfo`.
+//! `sinfo`: lists partitions and their nodes.
 
 use super::format::{Format, Sort};
 use super::node_fields::{self, FIELDS, Group, Node, RANGED, SPLITTING, STATES};
@@ -8,7 +8,7 @@ use clap::Parser;
 use dc_model::shown::shown;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Filters accept these besides [`STATES`].
+/// State names that filters accept besides [`SLURM_NODE_STATES`].
 const OTHER_STATES: &[&str] = &[
     "cloud",
     "comp",
@@ -184,7 +184,7 @@ impl Cli {
         Ok(0)
     }
 
-    /// Joins the nodes whose lines would be alike.
+    /// Groups the nodes whose lines would be identical.
     fn groups(&self, partitions: Vec<Group>, format: &Format<Group>) -> Vec<Group> {
         let splits = |name| SPLITTING.contains(&name) || self.exact && RANGED.contains(&name);
         let keys: Vec<_> =

@@ -1,4 +1,4 @@
-//! `squeue`.
+//! `squeue`: lists jobs and steps.
 
 use super::format::{Field, Format, Sort, field};
 use super::ids::Ids;
@@ -158,7 +158,7 @@ impl Cli {
         Ok(0)
     }
 
-    /// The nodes of `-w`.
+    /// Expands the nodes of `-w`, and checks that they exist.
     fn nodes(&self, connection: &mut Connection) -> Result<Vec<String>, Failed> {
         let nodes = filter::hosts(&self.nodelist)?;
         let all = if nodes.is_empty() { Vec::new() } else { connection.all_nodes(&())? };

@@ -1,4 +1,4 @@
-//! `sshare`: shares and recent usage of accounts and their users.
+//! `sshare`: lists the shares and recent usage of accounts and their users.
 
 use super::table::{Field, Style, Table, field};
 use super::{Common, accepts, in_outage, values};
@@ -6,7 +6,7 @@ use crate::tools::{Failed, Said, filter};
 use clap::Parser;
 use dc_model::cluster::ShareRow;
 
-/// Slurm's status when the controller does not answer.
+/// sshare's exit status when the controller does not answer.
 const NO_SHARES: u8 = 255;
 
 #[derive(Parser, Debug)]

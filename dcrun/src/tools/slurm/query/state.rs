@@ -7,9 +7,9 @@ use dc_model::cluster::detail::NEVER_SATISFIED;
 pub struct State {
     pub long: &'static str,
     pub short: &'static str,
-    /// dc's words for it.
+    /// The names of dc's job states that map to this Slurm state.
     words: &'static [&'static str],
-    /// The reason that Slurm gives for such an end; `None`: the job has not ended.
+    /// The reason that Slurm reports for a job that ended in this state; `None` if the state is not final.
     end: Option<&'static str>,
 }
 
@@ -32,7 +32,7 @@ pub const FAILED: State = state("FAILED", "F", &["failed"], Some("NonZeroExitCod
 pub const TIMEOUT: State = state("TIMEOUT", "TO", &["timeout"], Some("TimeLimit"));
 pub const OUT_OF_MEMORY: State = state("OUT_OF_MEMORY", "OOM", &["out-of-memory"], Some("OutOfMemory"));
 
-/// Filters also accept the states that no job of dc has.
+/// All Slurm job states. Filters also accept those that no dc job can have.
 const ALL: &[State] = &[
     PENDING,
     RUNNING,
@@ -61,7 +61,7 @@ const ALL: &[State] = &[
 ];
 
 impl State {
-    /// From dc's word for a state, and the cause of an end.
+    /// Maps the name of a dc job state, and the cause of the job's end, to a Slurm state.
     pub fn of(word: &str, cause: &str) -> Self {
         if word == "failed" && cause == NEVER_SATISFIED {
             return CANCELLED;
@@ -69,7 +69,7 @@ impl State {
         ALL.iter().copied().find(|state| state.words.contains(&word)).unwrap_or(FAILED)
     }
 
-    /// Reads a filter; the error is the unknown word.
+    /// Parses a comma-separated state filter. The error is the unknown word.
     pub fn list(given: &str) -> Result<Vec<Self>, &str> {
         if items(Some(given)).any(|word| word.eq_ignore_ascii_case("all")) {
             return Ok(ALL.to_vec());
@@ -84,12 +84,12 @@ impl State {
         self.end.is_some()
     }
 
-    /// One word, since tools split lines at spaces.
+    /// Returns the job's reason as a single word, since tools split lines at spaces.
     pub fn reason(self, cause: &str) -> &str {
         if cause.is_empty() { self.end.unwrap_or("None") } else { cause }
     }
 
-    /// `STATUS:SIGNAL`.
+    /// Formats the exit code as `STATUS:SIGNAL`.
     pub fn exit_code(self, status: u8, signal: u8) -> String {
         match self {
             FAILED if signal > 0 => format!("0:{signal}"),

@@ -1,4 +1,4 @@
-//! The tables of sacct and sacctmgr: `--format=Name%20`, a line of dashes, and the parsable forms.
+//! The table format of sacct, sacctmgr and sshare: `--format=Name%20`, a line of dashes, and the parsable forms.
 
 use super::format::harmless;
 use crate::tools::Failed;
@@ -7,7 +7,7 @@ use std::io::{self, Write};
 
 pub struct Field<R> {
     pub name: &'static str,
-    /// Negative: aligned left.
+    /// The default column width. A negative width aligns left.
     pub width: i16,
     pub text: fn(&R) -> String,
 }
@@ -35,7 +35,7 @@ pub struct Style {
 pub struct Table<R: 'static>(Vec<(&'static Field<R>, i16)>);
 
 impl<R> Table<R> {
-    /// Names may be abbreviated, and are read in any case.
+    /// Parses a `--format` list. Field names are case-insensitive and may be abbreviated.
     pub fn parse(given: &str, fields: &'static [Field<R>]) -> Result<Self, Failed> {
         if given.eq_ignore_ascii_case("all") {
             return Ok(Self(fields.iter().map(|field| (field, field.width)).collect()));

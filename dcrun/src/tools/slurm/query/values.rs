@@ -1,4 +1,4 @@
-//! Dates, durations, sizes and names as Slurm writes them.
+//! Formats dates, durations, sizes and names as Slurm does.
 
 use crate::tools::filter;
 use dc_model::{Counts, hostlist};
@@ -11,12 +11,12 @@ use std::sync::LazyLock;
 
 pub const NULL: &str = "(null)";
 
-/// The text, or `absent` if it is empty.
+/// Returns the text, or `absent` if it is empty.
 pub fn or(text: &str, absent: &str) -> String {
     if text.is_empty() { absent } else { text }.to_owned()
 }
 
-/// A date in ms since 1970, in the form of SLURM_TIME_FORMAT; `absent` for 0 and for the end of time.
+/// Formats a Unix time in ms according to SLURM_TIME_FORMAT. Returns `absent` for 0 and for a time out of range.
 pub fn date(ms: u64, absent: &str) -> String {
     static FORM: LazyLock<String> = LazyLock::new(|| std::env::var("SLURM_TIME_FORMAT").unwrap_or_default());
     let at = i64::try_from(ms).ok().filter(|ms| *ms > 0).and_then(|ms| Timestamp::from_millisecond(ms).ok());
@@ -36,40 +36,40 @@ pub fn date(ms: u64, absent: &str) -> String {
     jiff::fmt::strtime::format(form, &at).unwrap_or_else(|_| at.strftime("%FT%T").to_string())
 }
 
-/// The line above a long list.
+/// Formats the current time for the line above a long listing.
 pub fn heading() -> String {
     Zoned::now().strftime("%a %b %d %T %Y").to_string()
 }
 
-/// squeue's duration: `1:05`, `2:01:05`, `3-02:01:05`.
+/// Formats a duration as squeue does: `1:05`, `2:01:05`, `3-02:01:05`.
 pub fn span(ms: u64) -> String {
     crate::tools::times::span(Some(ms))
 }
 
-/// The duration of sacct and scontrol: `00:01:05`, `3-02:01:05`.
+/// Formats a duration as sacct and scontrol do: `00:01:05`, `3-02:01:05`.
 pub fn full_span(ms: u64) -> String {
     let s = ms / 1000;
     if s >= 86_400 { span(ms) } else { format!("{:02}:{:02}:{:02}", s / 3600, s / 60 % 60, s % 60) }
 }
 
-/// A time limit; 0: none.
+/// Formats a time limit; 0 means unlimited.
 pub fn limit(ms: u64, form: fn(u64) -> String) -> String {
     if ms == 0 { "UNLIMITED".to_owned() } else { form(ms) }
 }
 
 const UNITS: [char; 5] = ['K', 'M', 'G', 'T', 'P'];
 
-/// The unit of sizes.
+/// The unit in which a size is printed.
 #[derive(Clone, Copy, Debug)]
 pub enum Unit {
-    /// The largest that is exact.
+    /// The largest unit that is exact.
     Fitting,
-    /// The one in which Slurm keeps the value.
+    /// The unit in which Slurm stores the value.
     Kept,
     Fixed(char),
 }
 
-/// A size that Slurm keeps in the unit `kept`.
+/// Formats a size that Slurm stores in the unit `native_unit`.
 pub fn size(bytes: u64, kept: char, unit: Unit) -> String {
     let index = |letter| UNITS.iter().position(|it| *it == letter).unwrap_or(0);
     let mut at = index(kept);
@@ -89,14 +89,14 @@ pub fn size(bytes: u64, kept: char, unit: Unit) -> String {
     format!("{value:.*}{}", if value.fract() == 0.0 { 0 } else { 2 }, UNITS[at])
 }
 
-/// `cpu=4,mem=2G,node=1,billing=4,gres/gpu=2`.
+/// Formats trackable resources, such as `cpu=4,mem=2G,node=1,billing=4,gres/gpu=2`.
 pub fn tres(cores: u64, mem_bytes: u64, nodes: u64, each_node: &Counts, unit: Unit) -> String {
     let mem = if mem_bytes == 0 { String::new() } else { format!(",mem={}", size(mem_bytes, 'M', unit)) };
     let gres = each_node.iter().map(|(name, count)| format!(",gres/{name}={}", u64::from(count) * nodes));
     format!("cpu={cores}{mem},node={nodes},billing={cores}{}", gres.collect::<String>())
 }
 
-/// `n[1-4]`, sorted.
+/// Formats host names as a sorted, compressed list such as `n[1-4]`.
 pub fn hosts<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
     let mut names: Vec<&str> = names.into_iter().collect();
     names.sort_by_key(|name| hostlist::order(name));
@@ -111,7 +111,7 @@ pub struct Owner {
     pub group: String,
 }
 
-/// Each user is looked up once.
+/// Looks up a user's name and primary group. Results are cached.
 pub fn owner(uid: u32) -> Owner {
     thread_local!(static KNOWN: RefCell<BTreeMap<u32, Owner>> = const { RefCell::new(BTreeMap::new()) });
     let look_up = || {

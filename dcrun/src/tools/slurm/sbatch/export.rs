@@ -1,4 +1,4 @@
-//! `--export` as Slurm has it: without ALL a script starts from the environment of a login.
+//! Slurm's meaning of `--export`: without ALL, a script starts from a login environment.
 
 use crate::tools::batch::KEPT;
 use std::collections::BTreeMap;
@@ -8,7 +8,7 @@ use std::process::{Command, Stdio};
 
 type Vars = BTreeMap<OsString, OsString>;
 
-/// The script's environment, from this process's.
+/// Builds the script's environment from this process's, according to `--export`.
 pub fn environment(given: Option<&str>, own: Vec<(OsString, OsString)>) -> Vec<(OsString, OsString)> {
     let Some(given) = given.filter(|given| !given.eq_ignore_ascii_case("all")) else { return own };
     let (items, own) = (items(given), Vars::from_iter(own));
@@ -29,7 +29,7 @@ pub fn environment(given: Option<&str>, own: Vec<(OsString, OsString)>) -> Vec<(
     vars.into_iter().collect()
 }
 
-/// Splits at the commas outside of quotes, which stay.
+/// Splits a list at the commas outside quotes. The quotes are kept.
 pub fn items(list: &str) -> Vec<&str> {
     let mut quote = None;
     let separates = |c| {
@@ -41,7 +41,7 @@ pub fn items(list: &str) -> Vec<&str> {
     list.split(separates).collect()
 }
 
-/// The variables of the user's login shell on this host; none if it fails.
+/// Returns the variables of the user's login shell on this host, or none if the shell fails.
 fn of_login(own: &Vars) -> Vars {
     const MARK: &[u8] = b"login";
     let user = nix::unistd::User::from_uid(nix::unistd::getuid()).ok().flatten();

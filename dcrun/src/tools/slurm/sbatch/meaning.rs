@@ -1,4 +1,4 @@
-//! Rewrites the values that mean something else to sbatch than to dcbatch.
+//! Translates the option values that mean something different to sbatch than to dcbatch.
 
 use super::wrong_option;
 use crate::tools::batch::options::Options;
@@ -6,10 +6,10 @@ use crate::tools::{Failed, filter};
 use dc_model::pattern::WIDTH_MAX;
 use std::collections::BTreeSet;
 
-/// What Slurm writes for `%a` outside of an array.
+/// The value that Slurm substitutes for `%a` outside an array.
 const NO_INDEX: u32 = u32::MAX - 1;
 
-/// Gives a warning, if there is one.
+/// Rewrites sbatch's option values for dcbatch. May return a warning.
 pub fn apply(options: &mut Options, script: &str) -> Result<Option<String>, Failed> {
     options.is_slurm = true;
     let Options { queue, account, dependency, array, gres, nodelist, exclude, policy, .. } = options;
@@ -33,7 +33,7 @@ pub fn apply(options: &mut Options, script: &str) -> Result<Option<String>, Fail
     nodes(options)
 }
 
-/// `-w` asks for all of its nodes, and no node is held without a task.
+/// Adjusts `-N` to Slurm's rules: `-w` requests all its nodes, and every node needs a task.
 fn nodes(options: &mut Options) -> Result<Option<String>, Failed> {
     let named = BTreeSet::from_iter(filter::hosts(&options.nodelist)?).len();
     if named > 0 {
@@ -57,7 +57,7 @@ fn nodes(options: &mut Options) -> Result<Option<String>, Failed> {
     Ok(None)
 }
 
-/// dc's pattern for the file that Slurm's names for a script.
+/// Translates a Slurm file name pattern for a script into dc's syntax.
 fn pattern(given: &str, name: &str, is_array: bool) -> String {
     let literal = |text: &str| text.replace('%', "%%");
     if given.eq_ignore_ascii_case("none") {
@@ -76,7 +76,7 @@ fn pattern(given: &str, name: &str, is_array: bool) -> String {
             Some('a') if !is_array => Some(NO_INDEX.to_string()),
             Some('t' | 'n') => Some(format!("{:0width$}", 0)),
             Some('s') => Some("batch".to_owned()),
-            // dc's own placeholder makes no directories of a name.
+            // dc's own `%x` does not turn slashes in a job name into directories.
             Some('x') if name.contains('/') => Some(literal(name)),
             Some(letter @ ('A' | 'a' | 'x' | 'N' | 'u')) => Some(format!("%{digits}{letter}")),
             _ => None,

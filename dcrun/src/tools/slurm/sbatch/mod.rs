@@ -18,7 +18,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 const NAME: &str = "sbatch";
-/// Slurm's status for an option that it cannot read; its other errors have 1.
+/// Slurm's exit status for an option that it cannot parse. Its other errors exit with 1.
 const WRONG_OPTION: u8 = 255;
 
 pub fn main() -> ExitCode {
@@ -42,9 +42,9 @@ fn command() -> Command {
     with_others(Cli::command().name(NAME))
 }
 
-/// Adds the options that dcbatch lacks.
+/// Adds the sbatch options that dcbatch lacks.
 pub(super) fn with_others(command: Command) -> Command {
-    // As with getopt, the word after an option is its value, whatever it begins with.
+    // As with getopt, the word after an option is its value, even if it starts with a hyphen.
     let any_value = |arg: clap::Arg| {
         let has_value = !arg.is_positional() && arg.get_action().takes_values();
         if has_value && !arg.is_require_equals_set() { arg.allow_hyphen_values(true) } else { arg }
@@ -100,7 +100,7 @@ fn run(said: &mut Said<'_>) -> Result<u8, Failed> {
         }
         None => said.complain(&submitted.shown)?,
     }
-    // Some tools read the first line of both streams.
+    // Flush the job number before the warnings: some tools read only the first line of both streams combined.
     said.out.flush()?;
     warnings
         .iter()
@@ -140,7 +140,7 @@ fn read_script(cli: &Cli) -> Result<Script, Failed> {
     Ok(if file.is_some() { script } else { Script { name: NAME.to_owned(), ..script } })
 }
 
-/// A script without a directory is looked for in PATH too.
+/// Resolves a script's path. A name without a directory is also searched in PATH.
 fn find(given: &OsString) -> PathBuf {
     let here = PathBuf::from(given);
     let path = std::env::var_os("PATH").filter(|_| !here.exists() && here.components().count() == 1);
@@ -148,7 +148,7 @@ fn find(given: &OsString) -> PathBuf {
     elsewhere.find(|file| file.is_file()).unwrap_or_else(|| here.clone())
 }
 
-/// The words of the script's option lines.
+/// Returns the words of the script's directive lines.
 fn header(command: &mut Command, script: &Script) -> Result<Vec<String>, Failed> {
     let checked = script.header(true, |_: Mark, words| {
         let matches =
@@ -161,7 +161,7 @@ fn header(command: &mut Command, script: &Script) -> Result<Vec<String>, Failed>
     checked.map_err(wrong_option)
 }
 
-/// Slurm obeys the option lines of PBS and LSF; dc does not.
+/// Rejects or warns about PBS and LSF directives, which Slurm obeys but dc does not.
 fn other_systems(script: &Script, is_alone: bool) -> Result<Option<String>, Failed> {
     let has = |mark: &&str| script.comments(true).any(|(_, line)| line.starts_with(mark.as_bytes()));
     match ["#PBS ", "#BSUB "].into_iter().find(has) {
@@ -172,7 +172,7 @@ fn other_systems(script: &Script, is_alone: bool) -> Result<Option<String>, Fail
     }
 }
 
-/// The cluster's name, if `--clusters` was given.
+/// Checks `--clusters`, and returns the cluster's name if that option was given.
 fn cluster(matches: &ArgMatches, cli: &Cli) -> Result<Option<String>, Failed> {
     let Some(given) = matches.get_one::<String>("clusters").filter(|given| !given.is_empty()) else {
         return Ok(None);

@@ -1,4 +1,4 @@
-//! The options of Slurm's sbatch that dcbatch does not have, and what becomes of each.
+//! The sbatch options that dcbatch lacks, and how each is handled.
 
 use super::error;
 use crate::tools::Failed;
@@ -10,19 +10,19 @@ use dc_spool::files::shown;
 enum Takes {
     Nothing,
     Value,
-    /// Only after `=`.
+    /// An optional value, accepted only after `=`.
     Optional,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Fate {
-    /// sbatch itself obeys it; with its help.
+    /// sbatch implements the option. Holds its help text.
     Obeyed(&'static str),
-    /// It permits something, or asks for what dc does anyway.
+    /// The option only permits something, or asks for what dc does anyway.
     Met,
-    /// It would only change the job's speed, its place or its turn: a warning names it.
+    /// The option would only affect the job's speed, placement or priority. It is ignored with a warning.
     Unused,
-    /// It would change the result.
+    /// The option would change the job's result, so it is an error.
     Refused,
 }
 
@@ -92,7 +92,7 @@ pub fn args() -> impl Iterator<Item = Arg> {
     })
 }
 
-/// Reads `--nodefile`, refuses what dc cannot obey, and gives a warning for what has no effect.
+/// Reads `--nodefile` and rejects unsupported options. Returns a warning for options without effect.
 pub fn check(matches: &ArgMatches, options: &mut Options) -> Result<Vec<String>, Failed> {
     let given = |wanted: Fate| {
         let named = OPTIONS.iter().filter(|(name, .., fate)| *fate == wanted && matches.contains_id(name));

@@ -1,4 +1,4 @@
-//! The `SBATCH_*` variables. They count before the script's lines, and the command line counts before them.
+//! The `SBATCH_*` variables. They override the script's directives, and the command line overrides them.
 
 use std::ffi::OsString;
 
@@ -7,7 +7,7 @@ const REGULAR: &str = "account acctg-freq batch clusters constraint container co
     error export gpu-bind gpu-freq gpus gpus-per-node gpus-per-task gres gres-flags hint input job-name mem-bind \
     mem-per-cpu mem-per-gpu network open-mode output partition power profile qos reservation signal thread-spec \
     threads-per-core wckey";
-/// Such options without a value.
+/// Options without a value whose variable is `SBATCH_` and their name in capitals.
 const FLAGS: &str = "exclusive ignore-pbs no-kill no-requeue overcommit requeue spread-job wait";
 const IRREGULAR: [(&str, &str); 5] = [
     ("SLURM_CLUSTERS", "clusters"),
@@ -17,7 +17,7 @@ const IRREGULAR: [(&str, &str); 5] = [
     ("SBATCH_TIMELIMIT", "time"),
 ];
 
-/// The options that the variables stand for.
+/// Converts the variables that are set into command-line words.
 pub fn words(var: impl Fn(String) -> Option<OsString>) -> Vec<OsString> {
     let named =
         |option: &'static str| (format!("SBATCH_{}", option.to_uppercase().replace('-', "_")), option);

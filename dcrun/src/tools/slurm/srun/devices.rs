@@ -1,4 +1,4 @@
-//! The GPUs, other devices and memory of a step: from its options and its job, without I/O.
+//! Computes a step's GPUs, other devices and memory from its options and its job, without I/O.
 
 use super::job::Job;
 use super::options::Cli;
@@ -8,10 +8,10 @@ use dc_model::Counts;
 use dc_model::cluster::StepWants;
 use dc_model::resources::GPU;
 
-/// Masks repeat for further tasks of a node.
+/// The maximum number of GPU masks per node. The masks repeat for further tasks.
 const TASKS_BOUND_MAX: u32 = 4096;
 
-/// Turns `--ntasks-per-gpu` into `-n` and `--cpus-per-gpu` into `-c`, where the step names its GPUs but not these.
+/// Derives `-n` from `--ntasks-per-gpu` and `-c` from `--cpus-per-gpu`, unless they are already set.
 pub fn count_by_gpus(cli: &mut Cli, job: &Job) -> Result<(), String> {
     let options = &cli.options;
     if options.ntasks_per_gpu.or(options.cpus_per_gpu).is_none() {
@@ -37,7 +37,8 @@ pub fn count_by_gpus(cli: &mut Cli, job: &Job) -> Result<(), String> {
     Ok(())
 }
 
-/// Completes a step's request; gives the devices that each task has to itself. An error is one line.
+/// Adds devices and memory to a step's request. Returns the devices that each task has to itself. The error is a
+/// one-line message.
 pub fn request(cli: &Cli, job: &Job, plan: &Plan, wants: &mut StepWants) -> Result<Counts, String> {
     let (mut options, tasks) = (cli.options.clone(), plan.most_on_a_node());
     let names_gpus = [&options.gres, &options.gpus, &options.gpus_per_node].into_iter().any(Option::is_some);
@@ -66,7 +67,7 @@ pub fn request(cli: &Cli, job: &Job, plan: &Plan, wants: &mut StepWants) -> Resu
     Ok(Counts::NONE)
 }
 
-/// The limit on each node; 0: the job's.
+/// Returns the step's memory limit per node; 0 means the job's limit.
 fn memory(cli: &Cli, job: &Job, cores: u64, gpus: u32) -> Result<u64, String> {
     let options = &cli.options;
     let times = |each: Option<u64>, count: u64| each.map(|each| each.saturating_mul(count));
@@ -80,7 +81,7 @@ fn memory(cli: &Cli, job: &Job, cores: u64, gpus: u32) -> Result<u64, String> {
     }
 }
 
-/// The GPUs of each task of a node, by `--gpu-bind`.
+/// Returns a GPU bit mask for each task of a node, according to `--gpu-bind`.
 fn masks(given: &str, tasks: u32, gpus: u32) -> Option<Vec<u64>> {
     let given = given.strip_prefix("verbose").map_or(given, |rest| rest.trim_start_matches(','));
     let (kind, list) = given.split_once(':').unwrap_or((given, ""));
@@ -123,7 +124,7 @@ mod tests {
     use super::super::plan::tests::{cli, job};
     use super::*;
 
-    /// Each task's own devices, those that the tasks share, and their masks.
+    /// Formats each task's own GPU count, the shared GPU count, and the masks.
     fn asked(line: &str, gpus_per_task: Option<&str>) -> Result<String, String> {
         let job = Job {
             gpus_on_node: Some(4),

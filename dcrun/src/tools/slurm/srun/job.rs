@@ -1,18 +1,18 @@
-//! The job that a step runs in, as its variables describe it. A script may have changed them.
+//! The job that a step runs in, as its environment variables describe it. A script may have changed them.
 
 use crate::setup::Surroundings;
 use dc_model::cluster::NodeRow;
 use dc_model::{hostlist, slurm};
 
 const NODES_MAX: usize = 1 << 16;
-/// The variables with the job's nodes and their cores.
+/// The variables that list the job's nodes and their cores.
 pub const NEEDED: [&str; 2] = ["DC_JOB_NODELIST", "SLURM_JOB_CPUS_PER_NODE"];
 
 #[derive(Clone, Default, Debug)]
 pub struct Job {
-    /// Its nodes, with the cores that it holds on each.
+    /// The job's nodes, each with the number of cores that the job holds there.
     pub nodes: Vec<(String, u32)>,
-    /// The cores that it has asked for, on all nodes together.
+    /// The total number of cores that the job requested.
     pub cores: u64,
     pub nodes_count: Option<u32>,
     pub tasks: Option<u32>,
@@ -24,7 +24,7 @@ pub struct Job {
 }
 
 impl Job {
-    /// An error is one line.
+    /// Reads the job from the environment. The error is a one-line message.
     pub fn read(at: &Surroundings, rows: &[NodeRow]) -> Result<Self, String> {
         let text = |name: &str| at.var(name).and_then(|it| it.to_str());
         let number = |name: &str| text(name)?.parse::<u32>().ok().filter(|number| *number > 0);
@@ -37,7 +37,7 @@ impl Job {
         let most = cpus.iter().copied().max().unwrap_or(1);
         let sizes: std::collections::BTreeMap<_, _> = rows.iter().map(|row| (&row.name, row.cores)).collect();
         if text(slurm::NO_KILL).is_some() && names.iter().any(|name| sizes.contains_key(name)) {
-            // As in Slurm, such a job has shrunk by the nodes that it has lost.
+            // As in Slurm, a job with `--no-kill` shrinks by the nodes that it loses.
             (names, cpus) = names.into_iter().zip(cpus).filter(|(name, _)| sizes.contains_key(name)).unzip();
         }
         // A node that has not registered since the scheduler's restart is listed without cores.

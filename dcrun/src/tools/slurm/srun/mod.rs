@@ -1,4 +1,4 @@
-//! `srun`: runs tasks as a step of the job that it is in, of a job that is named, or of a new one. See dc-srun(1).
+//! `srun`: runs tasks as a step of the enclosing job, of a named job, or of a new one. See dc-srun(1).
 
 mod devices;
 mod job;
@@ -35,7 +35,7 @@ pub fn main() -> ExitCode {
 }
 
 fn run() -> Result<u8, Failed> {
-    // In a job of a real Slurm, srun means a step of that job.
+    // Inside a job of a real Slurm, hand over to that Slurm's srun.
     if let Some(real) = dc_command::slurm::is_in_real_job().then(|| dc_command::slurm::find(NAME)).flatten() {
         let why = std::process::Command::new(&real).args(std::env::args_os().skip(1)).exec();
         return Err(error(format!("{}: {why}", real.display())));
@@ -97,7 +97,7 @@ fn run() -> Result<u8, Failed> {
     run_step(cli, id, &at, signals)
 }
 
-/// The job of `--jobid`, or of a `SLURM_JOB_ID` that the user has set.
+/// Returns the job id from `--jobid`, or from a `SLURM_JOB_ID` that the user has set.
 fn named_job(cli: &Cli, at: &Surroundings) -> Result<Option<u64>, Failed> {
     let Some(given) = cli.jobid.as_deref().or_else(|| at.var("SLURM_JOB_ID")?.to_str()) else {
         return Ok(None);
@@ -111,7 +111,7 @@ fn named_job(cli: &Cli, at: &Surroundings) -> Result<Option<u64>, Failed> {
     id.map(Some).ok_or_else(|| wrong_option(format!("Invalid job id {}", given.escape_debug())))
 }
 
-/// The options of the job that srun makes for its step. The step keeps those that are not the job's alone.
+/// Returns the options of the job that srun creates for its step, and removes the job-only ones from the step's.
 fn job_options(cli: &mut Cli) -> crate::tools::batch::options::Options {
     let mut job = cli.options.clone();
     let program = std::path::Path::new(&cli.command[0]).file_name().unwrap_or_default();
@@ -158,7 +158,7 @@ fn run_step(mut cli: Cli, id: u64, at: &Surroundings, signals: Signals) -> Resul
     })
 }
 
-/// Turns `-C` into the job's nodes that lack the features.
+/// Implements `-C` for a step by excluding the job's nodes that lack the features.
 fn exclude_unlike(
     cli: &mut Cli,
     target: &Target,

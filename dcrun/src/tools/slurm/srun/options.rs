@@ -73,7 +73,7 @@ pub struct Cli {
     pub command: Vec<OsString>,
 }
 
-/// Options that only tune Slurm's own machinery, with their letters and whether they take a value.
+/// Options that only tune Slurm's internals and are ignored: name, letter, and whether they take a value.
 const WITHOUT_EFFECT: [(&str, Option<char>, bool); 5] = [
     ("disable-status", Some('X'), false),
     ("msg-timeout", None, true),
@@ -93,7 +93,7 @@ const REFUSED: [&str; 9] = [
     "test-only",
 ];
 
-/// Variables with the value of an option. Those of the job's tasks and nodes are read in `job.rs`.
+/// Variables that set an option's value. Those for the job's tasks and nodes are read in `job.rs`.
 const VARIABLES: [(&str, &str); 13] = [
     ("SLURM_CPU_BIND", "cpu-bind"),
     ("SLURM_DISTRIBUTION", "distribution"),
@@ -109,7 +109,7 @@ const VARIABLES: [(&str, &str); 13] = [
     ("SRUN_CPUS_PER_TASK", "cpus-per-task"),
     ("SRUN_EXPORT_ENV", "export"),
 ];
-/// These count only where srun makes a job.
+/// Variables that apply only when srun creates a new job.
 const OF_NEW_JOB: [(&str, &str); 8] = [
     ("SLURM_ACCOUNT", "account"),
     ("SLURM_CONSTRAINT", "constraint"),
@@ -129,7 +129,8 @@ const FLAGS: [(&str, &str); 6] = [
     ("SLURM_UNBUFFEREDIO", "unbuffered"),
 ];
 
-/// Reads the command line after the variables; gives warnings too. `None`: help or the version was printed.
+/// Parses the variables and then the command line. Returns the options and warnings, or `None` after printing help or
+/// the version.
 pub fn read(
     typed: impl IntoIterator<Item = OsString>,
     var: impl Fn(&str) -> Option<String>,

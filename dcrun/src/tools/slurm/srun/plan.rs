@@ -1,4 +1,4 @@
-//! How many tasks a step has, on which nodes, and with how many cores: from its options and its job, without I/O.
+//! Computes a step's tasks, nodes and cores from its options and its job, without I/O.
 
 use super::job::Job;
 use super::options::Cli;
@@ -13,19 +13,19 @@ const NOT_THERE: &str = "Requested node configuration is not available";
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Plan {
     pub tasks: u32,
-    /// Of each task.
+    /// The number of cores per task.
     pub cores: u32,
     pub nodes: NodeWants,
-    /// As in `StepWants`.
+    /// The plane size of the task distribution, as in `StepRequest`.
     pub plane: u32,
-    /// Over the NUMA domains of a node.
+    /// How tasks are distributed over the NUMA domains of a node.
     pub distribution: Distribution,
     pub shares_cores: bool,
     pub warning: Option<String>,
 }
 
 impl Plan {
-    /// An error is one line.
+    /// Computes the step's plan. The error is a one-line message.
     pub fn of(cli: &Cli, job: &Job) -> Result<Self, String> {
         let options = &cli.options;
         let (tasks, asked_nodes, warning) = counts(cli, job)?;
@@ -62,7 +62,7 @@ impl Plan {
         })
     }
 
-    /// The tasks of each node.
+    /// Returns the number of tasks on each node.
     pub fn tasks_of_nodes(&self) -> Vec<u32> {
         slurm::tasks_of_nodes(&slurm::runs(self.tasks, self.nodes.nodes_min, self.plane))
     }
@@ -71,7 +71,7 @@ impl Plan {
         self.tasks_of_nodes().into_iter().max().unwrap_or(1)
     }
 
-    /// Reads `--cpu-bind`. Slurm's CPUs are cores here, and its lists begin anew on each node.
+    /// Parses `--cpu-bind`. Slurm's CPUs are cores here, and its lists restart on each node.
     pub fn binding(&self, given: Option<&str>) -> Result<bind::Binding, String> {
         let Some(given) = given else { return Ok(bind::Binding::default()) };
         let known = given.replace("rank_ldom", "ldoms").replace("rank", "cores");
@@ -96,7 +96,7 @@ fn named(list: &Option<String>) -> Result<Vec<String>, String> {
     filter::hosts(list).map_err(|why| why.to_string())
 }
 
-/// The numbers of tasks and of nodes, and a warning.
+/// Returns the step's task count, its node count, and possibly a warning.
 fn counts(cli: &Cli, job: &Job) -> Result<(u32, u32, Option<String>), String> {
     let options = &cli.options;
     let tasks = count("-n", options.ntasks.as_deref())?;
@@ -127,7 +127,8 @@ fn counts(cli: &Cli, job: &Job) -> Result<(u32, u32, Option<String>), String> {
     Ok((tasks, nodes.min(tasks), (tasks < min).then(warning)))
 }
 
-/// The nodes from which the scheduler picks `count`, in the job's order. Those of `-w` are all used, if there are so few.
+/// Returns the nodes from which the scheduler picks `count`, in the job's order. The nodes of `-w` are all used, unless
+/// there are more than `count`.
 fn candidates<'a>(cli: &Cli, job: &'a Job, count: usize) -> Result<Vec<&'a (String, u32)>, String> {
     let (wanted, excluded) = (named(&cli.options.nodelist)?, named(&cli.options.exclude)?);
     let mut nodes: Vec<_> = job.nodes.iter().skip(cli.relative.unwrap_or(0)).collect();
@@ -144,7 +145,7 @@ fn candidates<'a>(cli: &Cli, job: &'a Job, count: usize) -> Result<Vec<&'a (Stri
     Ok(nodes)
 }
 
-/// Reads `-m`: the plane, and the order within a node.
+/// Parses `-m` into the plane size and the distribution within a node.
 fn distribution(given: &str) -> Result<(u32, Distribution), String> {
     let wrong =
         || format!("-m {}: wanted block, cyclic or plane=SIZE, then :block or :cyclic", given.escape_debug());
@@ -174,7 +175,7 @@ pub(super) mod tests {
         super::super::options::read(line.split_whitespace().map(Into::into), |_| None).unwrap().unwrap().0
     }
 
-    /// Three nodes with two tasks of two cores each.
+    /// Returns a job of three nodes, each with two tasks of two cores.
     pub fn job() -> Job {
         let nodes = ["a", "b", "c"].map(|name| (name.to_owned(), 4)).into();
         Job {

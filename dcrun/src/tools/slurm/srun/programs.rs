@@ -1,8 +1,9 @@
-//! `--multi-prog`: a file with a program for each task, as a shell script that every task runs.
+//! `--multi-prog`: turns a file with a program for each task into one shell script that every task runs.
 
 use dc_model::job::Array;
 
-/// The script for so many tasks. Its arguments are added to each program's. An error is one line.
+/// Builds the script for `tasks` tasks. The script's arguments are appended to each program's. The error is a one-line
+/// message.
 pub fn script(file: &str, tasks: u32) -> Result<String, String> {
     let (mut script, mut is_given) = ("case $SLURM_PROCID in\n".to_owned(), vec![false; tasks as usize]);
     for line in

@@ -1,4 +1,4 @@
-//! From srun's options to the job of its step.
+//! Builds the job of an srun step from srun's options.
 
 use super::super::command_line::unsupported;
 use super::super::sbatch::error;
@@ -29,10 +29,11 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 const SECOND_NS: u64 = 1_000_000_000;
-/// The daemons by which an mpirun starts its ranks. They need all cores and GPUs of their node, beside other steps.
+/// The daemons through which mpirun starts its ranks. They need all cores and GPUs of their node, shared with other
+/// steps.
 const MPI_DAEMONS: [&str; 5] = ["orted", "prted", "hydra_pmi_proxy", "hydra_bstrap_proxy", "pmi_proxy"];
 
-/// Makes a step of the job with this `SLURM_JOB_ID`.
+/// Builds a step of the job with this `SLURM_JOB_ID`.
 pub fn make(
     mut cli: Cli,
     id: u64,
@@ -146,7 +147,7 @@ fn streams(cli: &Cli, id: u64, at: &Surroundings) -> Result<StreamOptions, Faile
     Ok(StreamOptions { stdout, stderr, stdin, ..StreamOptions::default() })
 }
 
-/// The tasks' environment. The scheduler adds what depends on their nodes (`dcsched/src/daemon/variables.rs`).
+/// Builds the tasks' environment. The scheduler adds the variables that depend on their nodes.
 fn variables(
     cli: &Cli,
     plan: &Plan,
