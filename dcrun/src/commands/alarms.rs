@@ -1,4 +1,4 @@
-//! `dcctl alarms`.
+//! `dcctl alarms`: lists the scheduler's active alarms.
 
 use super::site::date;
 use super::standing::print;
