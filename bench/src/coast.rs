@@ -7,9 +7,9 @@
 const SIDE: u32 = 8192;
 /// The largest possible height at the corners of the largest squares.
 const SWING: i64 = 1 << 40;
-/// Each halving of the squares multiplies the displacement by this, in 16ths: the larger, the rougher.
+/// Each halving of the squares multiplies the displacement by this, in 16ths. Larger values give a rougher coast.
 const ROUGHNESS: i64 = 10;
-/// The sea level in 16ths of `SWING`: heights above are land, so that about two thirds are sea.
+/// The sea level in 16ths of `HEIGHT_MAX`. Higher ground is land, so about two thirds are sea.
 const LEVEL: i64 = 3;
 
 /// A packed mask as in a P4 file: 1 is sea.

@@ -14,7 +14,7 @@ pub struct Daemon {
 }
 
 impl Daemon {
-    /// Starts a daemon and waits until it logs `sign`; returns it with the time that took.
+    /// Starts a daemon and waits until it logs `ready_text`. Returns it with the time that took.
     pub fn start(command: &mut Command, sign: &str) -> Result<(Self, Duration), BenchError> {
         let (began, program) = (Instant::now(), PathBuf::from(command.get_program()));
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
@@ -63,7 +63,7 @@ impl Cluster {
         Self::start_with(setting, (nodes, cores), lease_s, "")
     }
 
-    /// The same with further tables in dc.toml.
+    /// Like [`Self::start`], with further tables in dc.toml.
     pub fn start_with(
         setting: &Setting,
         (nodes, cores): (usize, u32),
@@ -89,7 +89,7 @@ impl Cluster {
         Ok(this)
     }
 
-    /// Kills the one that runs first.
+    /// Starts the scheduler, killing a running one first.
     pub fn start_scheduler(&mut self) -> Result<(), BenchError> {
         self.scheduler = None;
         self.scheduler = Some(Daemon::start(&mut self.command("dcsched")?, "listens at")?.0);

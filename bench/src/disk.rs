@@ -1,4 +1,4 @@
-//! Tells whether a directory is on a disk, where a sync has a cost, or in memory.
+//! Detects whether a directory is on a disk, where a sync has a cost, or in memory.
 
 use crate::error::BenchError;
 use nix::sys::statfs::{FsType, TMPFS_MAGIC, statfs};

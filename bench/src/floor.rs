@@ -62,7 +62,7 @@ fn bin_true() -> Result<Spawner, BenchError> {
     Spawner::new(c"/bin/true", vec![c"true".to_owned()])
 }
 
-/// Runs `/bin/true` `count` times, `lanes` at a time, and returns how long that took.
+/// Runs `/bin/true` `count` times, `concurrency` at a time, and returns how long that took.
 pub fn run(count: usize, lanes: usize) -> Result<Duration, BenchError> {
     let spawner = bin_true()?;
     let start = Instant::now();
@@ -73,7 +73,7 @@ pub fn run(count: usize, lanes: usize) -> Result<Duration, BenchError> {
             spawned += 1;
             running += 1;
         }
-        // Any child.
+        // A pid of -1 waits for any child.
         has_ended_well(wait_for(Pid::from_raw(-1))?)?;
         running -= 1;
     }

@@ -167,25 +167,25 @@ pub enum Figure {
     Decide,
 }
 
-/// What every figure needs to know.
+/// Settings shared by all benchmarks.
 pub struct Setting {
-    /// Where the commands are.
+    /// The directory with dc's executables.
     pub bin: PathBuf,
     /// A directory for this run, on a disk.
     pub dir: PathBuf,
     /// The 0.25 degree mask.
     pub mask: PathBuf,
-    /// A first look.
+    /// Whether to run fewer repeats.
     pub quick: bool,
 }
 
 impl Setting {
-    /// `full` repeats, or the few of a first look.
+    /// The number of repeats: `full`, or 2 with `--quick`.
     pub fn repeats(&self, full: usize) -> usize {
         if self.quick { 2 } else { full }
     }
 
-    /// dcrun itself, if it is built.
+    /// The path of dcrun, or an error if it is not built.
     pub fn dcrun(&self) -> Result<PathBuf, BenchError> {
         let path = self.bin.join("dcrun");
         if path.is_file() { Ok(path) } else { Err(BenchError::NotBuilt(path)) }

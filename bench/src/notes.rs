@@ -1,4 +1,5 @@
-//! Ranks that note when their `main` began: the pipe they write to, and killing them after a pause.
+//! Measures restart latency: ranks write the time at which `main` started to a named pipe, and are killed after a
+//! pause.
 
 use crate::error::BenchError;
 use crate::kernels::note::{self, NOTE_BYTES};
@@ -21,7 +22,7 @@ const NOTE_MS_MAX: u16 = 60_000;
 /// The longest time between the starts of two ranks of a job.
 const BEGIN_MS_MAX: u16 = 1000;
 
-/// The named pipe to which ranks write their notes.
+/// The named pipe to which ranks write their start time and pid.
 pub struct Notes {
     pub path: PathBuf,
     pipe: File,
@@ -36,7 +37,7 @@ impl Notes {
         Ok(Self { path, pipe })
     }
 
-    /// The next note, which must arrive in time: when `main` began, and the process id.
+    /// Reads the next rank's start time and pid. Fails after a timeout.
     pub fn next(&mut self) -> Result<(u64, i32), BenchError> {
         self.next_within(NOTE_MS_MAX)?.ok_or_else(|| {
             let how = format!("has not started again in {} s", NOTE_MS_MAX / 1000);
@@ -59,7 +60,7 @@ impl Notes {
         Ok(Some(note::read(bytes)))
     }
 
-    /// Process ids of a job's ranks, one for each CPU, once all have begun.
+    /// Waits for a job's ranks to start, one per CPU, and returns their pids.
     pub fn ranks(&mut self) -> Result<Vec<i32>, BenchError> {
         let mut ranks = vec![self.next()?.1];
         // Where CPUs are hardware threads that share cores, fewer ranks run.

@@ -17,26 +17,26 @@ const LOOK: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Run {
-    /// It succeeded after this time.
+    /// The command succeeded after this time.
     Took(Duration),
-    /// It was killed at the deadline.
+    /// The command was killed at the deadline.
     Late,
 }
 
 /// Runs a command; standard output is discarded, and standard error is shown only if it fails.
 ///
 /// # Errors
-/// If it cannot be started, or its exit status is not 0.
+/// If the command cannot be started, or its exit status is not 0.
 pub fn run(command: &mut Command, deadline: Duration) -> Result<Run, BenchError> {
     Running::start(command.stdout(Stdio::null()))?.wait(deadline)
 }
 
-/// As [`run`], but missing the deadline is an error.
+/// Like [`run`], but missing the deadline is an error.
 pub fn took(command: &mut Command, deadline: Duration) -> Result<Duration, BenchError> {
     Running::start(command.stdout(Stdio::null()))?.took(deadline)
 }
 
-/// As [`took`], with the resource usage of dcrun and its starter.
+/// Like [`took`], with the resource usage of dcrun and its starter.
 pub fn watched(command: &mut Command, deadline: Duration) -> Result<(Duration, Watched), BenchError> {
     Running::start(command.stdout(Stdio::null()))?.watched(deadline)
 }
@@ -61,26 +61,26 @@ impl Running {
         Ok(Self { program, child, words, start })
     }
 
-    /// Its standard output, if that is a pipe.
+    /// Takes the command's stdout, if that is a pipe.
     pub fn stdout(&mut self) -> Option<ChildStdout> {
         self.child.stdout.take()
     }
 
-    /// Waits for its end.
+    /// Waits for the command to exit, and kills it at the deadline.
     ///
     /// # Errors
-    /// If its exit status is not 0.
+    /// If the exit status is not 0.
     pub fn wait(self, deadline: Duration) -> Result<Run, BenchError> {
         self.wait_looking(deadline, Duration::MAX, &mut |_| {})
     }
 
-    /// Waits for its end; missing the deadline is an error.
+    /// Waits for the command to exit; missing the deadline is an error.
     pub fn took(self, deadline: Duration) -> Result<Duration, BenchError> {
         let program = self.program.clone();
         in_time(self.wait(deadline)?, program, deadline)
     }
 
-    /// As [`Running::took`], with the resource usage of dcrun and its starter.
+    /// Like [`RunningCommand::took`], with the resource usage of dcrun and its starter.
     pub fn watched(self, deadline: Duration) -> Result<(Duration, Watched), BenchError> {
         let program = self.program.clone();
         let mut watch = Watch::default();
@@ -88,7 +88,7 @@ impl Running {
         Ok((in_time(run, program, deadline)?, watch.watched()))
     }
 
-    /// Kills its process group; the resulting failure is ignored.
+    /// Kills the command's process group; the resulting failure is ignored.
     pub fn stop(self, deadline: Duration) -> Result<(), BenchError> {
         let _ = killpg(Pid::from_raw(self.child.id() as i32), Signal::SIGKILL);
         match self.wait(deadline) {

@@ -12,9 +12,9 @@ use std::time::Duration;
 pub struct Usage {
     /// Peak resident memory, in bytes.
     pub peak_bytes: u64,
-    /// Its own user and system time.
+    /// The process's own user and system time.
     pub cpu: Duration,
-    /// User and system time of its reaped children and their descendants.
+    /// User and system time of reaped children and their descendants.
     pub children_cpu: Duration,
 }
 
@@ -22,7 +22,7 @@ pub struct Usage {
 #[derive(Clone, Copy, Default, PartialEq, Debug)]
 pub struct Watched {
     pub dcrun: Usage,
-    /// Of all starters together, if there were several.
+    /// The usage of all starters together, if there were several.
     pub starter: Usage,
 }
 

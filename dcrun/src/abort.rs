@@ -1,5 +1,5 @@
-//! Ends dcrun when a small allocation fails: one line and dc's own status, instead of a core dump. Large
-//! allocations, such as a mask, are made in a way that can fail.
+//! Handles a failed small allocation: dcrun prints one line and exits with dc's error status instead of dumping core.
+//! Large allocations, such as a mask, are fallible.
 #![allow(unsafe_code)]
 
 use dc_model::exit;

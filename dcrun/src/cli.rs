@@ -1,4 +1,4 @@
-//! The command line as it is typed: names, values, help. What the values mean together is `request/mod.rs`'s business.
+//! dcrun's command line: option names, values and help. `request/mod.rs` validates the options in combination.
 
 mod cost;
 mod hosts;
@@ -432,10 +432,10 @@ pub struct Cli {
 }
 
 impl Cli {
-    /// Reads a command line, after [`crate::launchers::translate`].
+    /// Parses a command line that [`crate::launcher_options::translate_options`] has translated.
     ///
     /// # Errors
-    /// What clap finds wrong with it; help and version too.
+    /// clap's parse errors, which include requests for help and version.
     pub fn read(args: Vec<OsString>) -> Result<Self, clap::Error> {
         let mut cli = Self::try_parse_from(&args)?;
         let before_kernel = args.len().checked_sub(cli.kernel.len() + 1).and_then(|at| args.get(at));

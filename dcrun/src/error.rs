@@ -11,17 +11,17 @@ use thiserror::Error;
 
 #[derive(Debug, Error)]
 pub enum Error {
-    /// The command line's grammar; help and version too.
+    /// A syntax error in the command line, or a request for help or version.
     #[error(transparent)]
     Usage(#[from] clap::Error),
-    /// An option of another launcher.
+    /// An unsupported option of mpirun, mpiexec or srun.
     #[error(transparent)]
     Launcher(#[from] LauncherError),
     #[error(transparent)]
     Request(#[from] RequestError),
     #[error(transparent)]
     Cluster(#[from] ClusterError),
-    /// The plan does not fit into another program's format.
+    /// The plan cannot be expressed in the requested export format.
     #[error(transparent)]
     Export(#[from] ExportError),
     /// The job cannot be set up.
@@ -43,13 +43,13 @@ impl Error {
 /// The variable that replaces the exit status of dc's own errors.
 pub const EXIT_ERROR: &str = "DC_EXIT_ERROR";
 
-/// The variable's value, if it is a status that means failure.
+/// Parses the value of [`EXIT_ERROR_VAR`], which must be a nonzero exit status.
 #[must_use]
 pub fn exit_error(value: &OsStr) -> Option<u8> {
     value.to_str()?.parse().ok().filter(|status| *status > 0)
 }
 
-/// dcrun's exit status: 125 is replaced by the value of [`EXIT_ERROR`].
+/// Returns dcrun's exit status, with 125 replaced by the value of [`EXIT_ERROR_VAR`].
 #[must_use]
 pub fn outward(status: u8) -> u8 {
     if status != exit::DC_ERROR {

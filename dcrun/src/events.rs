@@ -1,16 +1,16 @@
-//! dcrun's events as JSON, one object a line. The only list of events and fields; see docs/json-events.md.
+//! dcrun's `--json` events, one object per line. This file defines all events and fields; see docs/json-events.md.
 
 use dc_model::{Block, CpuSet, Outcome, Restart};
 use serde::Serialize;
 
-/// The version of all objects.
+/// The schema version, written as `v` in every event.
 pub const VERSION: u8 = 1;
 
-/// One object without its version and time.
+/// A JSON event, without the version and timestamp that all events share.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 #[serde(tag = "event", rename_all = "snake_case")]
 pub enum Event<'a> {
-    /// The job as a whole, before it runs.
+    /// Summary of the job's plan, before it runs.
     Plan {
         name: &'a str,
         host: &'a str,
@@ -31,10 +31,10 @@ pub enum Event<'a> {
         /// Prediction from earlier runs, if there were any.
         predicted: Option<Predicted>,
     },
-    /// The machine of a plan, and the load of its cores.
+    /// The machine that a plan was made for, and the load on its cores.
     Machine {
         host: &'a str,
-        /// The variable that describes it; none for the machine dcrun runs on.
+        /// The environment variable that describes the machine; `None` for the machine dcrun runs on.
         described_by: Option<&'a str>,
         packages: Vec<MachinePackage>,
         /// NUMA nodes without a core that may be used.
@@ -42,25 +42,25 @@ pub enum Event<'a> {
         /// CPUs that are offline, hidden or not allowed.
         left_out: Vec<u32>,
     },
-    /// One subtask, before anything runs.
+    /// The plan for one subtask.
     Subtask {
         id: u32,
-        /// Its name, or its number.
+        /// The subtask's name, or else its number.
         name: String,
         cells: u64,
-        /// Columns x0 to x1, rows y0 to y1; none when it was not cut from a domain.
+        /// Columns x0 to x1, rows y0 to y1; `None` if the subtask was not cut from a domain.
         block: Option<[u32; 4]>,
-        /// The rank it should run in; none when it costs nothing.
+        /// The planned rank; `None` for a subtask of zero cost.
         rank: Option<u32>,
-        /// The CPUs it should run on; empty when it is not bound.
+        /// The planned CPUs; empty if the subtask is unbound.
         cpus: Vec<u32>,
         /// Predicted time, in ns.
         predicted_ns: Option<u64>,
-        /// The node it should run on, in a cluster.
+        /// The planned node, in a cluster.
         #[serde(skip_serializing_if = "Option::is_none")]
         node: Option<&'a str>,
     },
-    /// The job begins, or goes on.
+    /// The job starts or resumes.
     Job {
         spool: &'a str,
         uuid: &'a str,
@@ -69,7 +69,7 @@ pub enum Event<'a> {
         epoch: u64,
         /// Subtasks that earlier runs completed.
         completed: u64,
-        /// Its number in its cluster.
+        /// The job id, in a cluster.
         #[serde(skip_serializing_if = "Option::is_none")]
         id: Option<u64>,
     },
@@ -78,45 +78,45 @@ pub enum Event<'a> {
         attempt: u32,
         rank: u32,
         pid: u32,
-        /// The CPUs it is bound to; empty when it is not.
+        /// The CPUs that the attempt is bound to; empty if unbound.
         cpus: Vec<u32>,
-        /// The checkpoint it goes on from.
+        /// The checkpoint that the attempt resumes from.
         from: Option<Checkpoint>,
-        /// Its node, in a cluster.
+        /// The attempt's node, in a cluster.
         #[serde(skip_serializing_if = "Option::is_none")]
         node: Option<&'a str>,
     },
-    /// An attempt ended, in whatever way.
+    /// An attempt ended, successfully or not.
     Ended {
         subtask: u32,
         attempt: u32,
         rank: u32,
         /// The exit status that a shell would show.
         status: u8,
-        /// The signal that ended it.
+        /// The signal that killed the attempt.
         signal: Option<u8>,
-        /// Whether dc had signalled it before.
+        /// Whether dc had signalled the attempt to stop.
         stopped: bool,
-        /// How long it ran, in ns.
+        /// The attempt's run time, in ns.
         ran_ns: u64,
-        /// Its node, in a cluster.
+        /// The attempt's node, in a cluster.
         #[serde(skip_serializing_if = "Option::is_none")]
         node: Option<&'a str>,
     },
-    /// An attempt failed by itself.
+    /// An attempt failed without dc having stopped it.
     Failed {
         subtask: u32,
         attempt: u32,
         rank: u32,
         /// The exit status that a shell would show.
         status: u8,
-        /// Whether the kernel killed it for want of memory.
+        /// Whether the OOM killer ended the attempt.
         out_of_memory: bool,
-        /// The newest checkpoint it left.
+        /// The attempt's newest checkpoint.
         checkpoint: Option<Checkpoint>,
         /// Whether the subtask is tried again.
         retry: bool,
-        /// Its node, in a cluster.
+        /// The attempt's node, in a cluster.
         #[serde(skip_serializing_if = "Option::is_none")]
         node: Option<&'a str>,
     },
@@ -124,10 +124,10 @@ pub enum Event<'a> {
     Restart {
         subtask: u32,
         attempt: u32,
-        /// The checkpoint it should go on from.
+        /// The checkpoint to resume from.
         from: Option<Checkpoint>,
     },
-    /// How far the job is.
+    /// The job's progress.
     Progress {
         done: u64,
         running: u64,
@@ -136,13 +136,13 @@ pub enum Event<'a> {
         cells_total: u64,
         /// Predicted time to the end, in ns.
         left_ns: Option<u64>,
-        /// Attempts that were started again.
+        /// Number of restarted attempts.
         restarts: u64,
     },
     Stopping {
         reason: &'a str,
     },
-    /// All ranks that run are sent a signal, and go on.
+    /// A signal is sent to all running ranks, without stopping the job.
     Signal {
         signal: u8,
     },
@@ -153,49 +153,49 @@ pub enum Event<'a> {
     StarterLost {
         pid: i32,
     },
-    /// Results have come from the nodes of a cluster.
+    /// Results were gathered from the nodes of a cluster.
     Gathered {
         /// `mpi` or `direct`.
         how: &'a str,
         results: u64,
         bytes: u64,
         nodes: u64,
-        /// The dcgather that has brought them.
+        /// Path of the dcgather that transferred the results.
         program: Option<&'a str>,
-        /// Why they did not come by MPI, if that was chosen.
+        /// Why the MPI transfer failed, if MPI was chosen.
         why: Option<&'a str>,
         took_ns: u64,
     },
-    /// An item has killed its worker too often.
+    /// An item is skipped because it killed its worker too often.
     SetAside {
-        /// From 0 on.
+        /// The item's number, counted from 0.
         item: u64,
         why: &'a str,
     },
-    /// The counts of a run with items, at its end.
+    /// Final counts of an `--items` run.
     Items {
         read: u64,
-        /// With those from the log.
+        /// Answered items, including those answered from the log.
         answered: u64,
         from_log: u64,
         set_aside: u64,
-        /// Of workers.
+        /// Number of worker deaths.
         deaths: u64,
-        /// The most at a time.
+        /// Peak number of concurrent workers.
         workers: u64,
     },
-    /// The merged file is in place.
+    /// The merged file is complete.
     Merged {
         file: &'a str,
     },
-    /// A job of this user on this machine, by `--list`.
+    /// One line of `--list`: a job of this user on this machine.
     Past {
         uuid: &'a str,
         /// `running`, `done`, `interrupted`, `failed` or `unknown`.
         state: &'a str,
         done: Option<u64>,
         subtasks_total: Option<u64>,
-        /// When its last run began, in seconds since 1970.
+        /// Start of the job's last run, in seconds since 1970.
         began_unix_s: i64,
         ended_unix_s: Option<i64>,
         directory: &'a str,
@@ -210,7 +210,7 @@ pub enum Event<'a> {
     Report {
         /// `running`, `done`, `interrupted` or `failed`.
         state: &'a str,
-        /// Where its last run was.
+        /// The host of the job's last run.
         host: &'a str,
         runs: u64,
         subtasks_total: u32,
@@ -228,12 +228,12 @@ pub enum Event<'a> {
         cores: u32,
         /// Cores that ranks could hold at once.
         usable: u32,
-        /// The time that ranks held cores, each core counted.
+        /// Time for which ranks held cores, summed over the cores.
         core_ns: u64,
         core_hours: f64,
         /// The wasted part of `core_ns`.
         lost_ns: u64,
-        /// Attempts that failed or were given up.
+        /// Attempts that failed or were abandoned.
         attempts_lost: u64,
         /// Lost attempts whose run time is unknown.
         unmeasured: u64,
@@ -250,38 +250,38 @@ pub enum Event<'a> {
         predicted_ns: u64,
         saved_ns: u64,
     },
-    /// A line of dcrun's own, where events go to standard error.
+    /// A message from dcrun, when events go to stderr.
     Message {
         text: &'a str,
     },
-    /// A rank's standard error, where events go there: a line with its end, or a part of one.
+    /// A line or partial line of a rank's stderr, when events go to stderr.
     Output {
         subtask: u32,
         attempt: u32,
         rank: u32,
         text: &'a str,
     },
-    /// The last object of a run.
+    /// The last event of a run.
     End {
         status: u8,
         /// Subtasks done, in this run and before.
         done: u64,
-        /// Subtasks that failed for good.
+        /// Subtasks that failed permanently.
         failed: u64,
-        /// Attempts that were started again.
+        /// Number of restarted attempts.
         restarts: u64,
-        /// Whether the job's directory is still there, to be resumed.
+        /// Whether the job's directory was kept for a resume.
         kept: bool,
     },
 }
 
-/// A package of a machine.
+/// A CPU package in the `machine` event.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct MachinePackage {
     pub package: u32,
-    /// The cells of its cores.
+    /// Cells assigned to the package's cores.
     pub cells_total: u64,
-    /// Its NUMA domains, as far as they lie in it.
+    /// The NUMA domains, restricted to this package.
     pub domains: Vec<MachineDomain>,
 }
 
@@ -289,26 +289,26 @@ pub struct MachinePackage {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct MachineDomain {
     pub numa: u32,
-    /// Its memory; 0 where that is not known.
+    /// The domain's memory; 0 if unknown.
     pub memory_bytes: u64,
-    /// The cells of its cores.
+    /// Cells assigned to the domain's cores.
     pub cells_total: u64,
-    /// Its cores that may be used.
+    /// The usable cores of the domain.
     pub cores: Vec<MachineCore>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub struct MachineCore {
     pub core: u32,
-    /// Its CPUs, by the OS's numbers.
+    /// The core's CPUs, by OS index.
     pub cpus: Vec<u32>,
-    /// The number of its last-level cache.
+    /// Index of the core's last-level cache.
     pub cache: u32,
-    /// The rank of its first subtask; none where it is idle.
+    /// The rank of the core's first subtask; `None` if the core is idle.
     pub rank: Option<u32>,
-    /// Its subtasks, one after another or, with more ranks than cores, at a time.
+    /// Subtasks on this core. They run in sequence, or concurrently with more ranks than cores.
     pub subtasks_total: usize,
-    /// Their cells; those of a subtask with several cores are spread over them.
+    /// Cells assigned to this core. A multi-core subtask's cells are spread over its cores.
     pub cells_total: u64,
 }
 
@@ -318,7 +318,7 @@ pub struct MachineMemory {
     pub numa: u32,
     pub memory_bytes: u64,
     pub kind: Option<String>,
-    /// Domains to whose cores it is local, by the OS's node numbers.
+    /// OS indexes of the NUMA domains that this memory is local to.
     pub near: Vec<u32>,
 }
 
@@ -329,10 +329,10 @@ pub struct Predicted {
     pub makespan_ns: u64,
     /// Time of all cores together, in ns.
     pub core_ns: u64,
-    /// Which runs it is based on: `same`, `other_arguments`, `other_node`.
+    /// Which runs the prediction is based on: `same`, `other_arguments`, `other_node`.
     pub source: &'static str,
     pub observations: u64,
-    /// When the last of them ran, in seconds since 1970.
+    /// Time of the latest observed run, in seconds since 1970.
     pub last_unix_s: u64,
 }
 
@@ -340,9 +340,9 @@ pub struct Predicted {
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct SlowestObject {
     pub subtask: u32,
-    /// Its name, or its number.
+    /// The subtask's name, or else its number.
     pub name: Option<String>,
-    /// How long it ran, in ns.
+    /// The subtask's run time, in ns.
     pub ran_ns: u64,
     /// Run time expected from the other subtasks' time per cell, in ns.
     pub expected_ns: Option<u64>,
@@ -354,7 +354,7 @@ pub struct SlowestObject {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 pub struct Checkpoint {
-    /// The attempt that wrote it.
+    /// The attempt that wrote the checkpoint.
     pub attempt: u32,
     pub step: u64,
 }
@@ -374,16 +374,16 @@ struct Object<'a> {
     t_ns: Option<u64>,
 }
 
-/// One object as a line. `t_ns` is the time since the start of the run; plans have none.
+/// Encodes an event as one JSON line. `t_ns` is the time since the start of the run; plans have none.
 #[must_use]
 pub fn line(event: &Event<'_>, t_ns: Option<u64>) -> Vec<u8> {
-    // Plain structures into memory: this cannot fail.
+    // Serializing plain structs into memory cannot fail.
     let mut line = serde_json::to_vec(&Object { v: VERSION, event, t_ns }).unwrap_or_default();
     line.push(b'\n');
     line
 }
 
-/// A block as an array.
+/// Converts a block to `[x0, y0, x1, y1]`.
 #[must_use]
 pub fn block(block: Block) -> [u32; 4] {
     [block.x0, block.y0, block.x1, block.y1]

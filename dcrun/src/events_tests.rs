@@ -1,4 +1,4 @@
-//! Each object, byte for byte: scripts read them.
+//! Checks each JSON event byte for byte, because scripts parse them.
 
 use super::*;
 

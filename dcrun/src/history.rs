@@ -1,5 +1,5 @@
-//! The log of a user's jobs: a file of JSON lines beside the jobs' directories. No decision depends on it; if
-//! it cannot be written, jobs run all the same.
+//! The history of a user's jobs: a file of JSON lines beside the job directories. Jobs still run if it cannot be
+//! written.
 
 use crate::setup::{SetupError, Surroundings, read_account, state_directory};
 use dc_client::history::{Line, NAME, add_up};
@@ -17,12 +17,12 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// A longer log loses its older half.
+/// Above this size, the older half of the history is dropped.
 const BYTES_MAX: u64 = 256 << 10;
 /// The longest command that is stored, in characters.
 const COMMAND_CHARS_MAX: usize = 200;
 
-/// The log, and one job in it.
+/// Writes one job's entries to the history file.
 #[derive(Debug)]
 pub struct Log {
     path: PathBuf,
@@ -30,8 +30,8 @@ pub struct Log {
 }
 
 impl Log {
-    /// Adds a run that begins. `None` without a place for a log, and for a job started by another job's rank.
-    /// `id`: the job's number, if a scheduler has its state.
+    /// Records the start of a run. Returns `None` if there is no state directory, or if another job's rank started this
+    /// job. `id` is the scheduler's job id, if any.
     #[must_use]
     pub fn begin(record: &JobRecord, spool: &Path, id: Option<u64>, at: &Surroundings) -> Option<Self> {
         if at.var("DC_JOB_UUID").is_some() {
@@ -60,14 +60,14 @@ impl Log {
         Some(log)
     }
 
-    /// Adds the end of the run. `is_kept`: a scheduler keeps work to go on from.
+    /// Records the end of the run. `is_kept`: the scheduler keeps work that can be resumed.
     pub fn end(&self, standing: Standing, is_kept: bool) {
         let Standing { state, done, failed, total } = standing;
         let (uuid, unix_s) = (self.uuid.clone(), now_unix_s());
         self.add(&Line::Ended { uuid, unix_s, state, done, failed, subtasks: total, is_kept });
     }
 
-    /// A full disk or a read-only home must not keep a job from running.
+    /// Ignores errors: a full disk or a read-only home must not keep a job from running.
     fn add(&self, line: &Line) {
         let _ = append(&self.path, line);
     }
@@ -84,7 +84,7 @@ fn append(path: &Path, line: &Line) -> io::Result<()> {
         }
         _ => Err(error),
     })?;
-    // One write, so that lines of jobs that begin at once stay whole.
+    // A single write keeps lines of concurrent jobs from interleaving.
     file.write_all(&bytes)?;
     if file.metadata()?.len() > BYTES_MAX { shorten(file) } else { Ok(()) }
 }
@@ -116,7 +116,7 @@ pub fn host() -> String {
         .map_or_else(|_| "localhost".to_owned(), |name| name.to_string_lossy().into_owned())
 }
 
-/// The job that `choose` picks for dcrun's working directory.
+/// Returns the job that `choose` picks for dcrun's working directory.
 pub fn latest(
     at: &Surroundings,
     purpose: &'static str,
@@ -126,7 +126,7 @@ pub fn latest(
     found.ok_or_else(|| SetupError::NoJobHere { dir: at.cwd.clone(), purpose })
 }
 
-/// The jobs of this user on this machine, the latest last, each with what its directory tells.
+/// Lists this user's jobs on this machine, oldest first, with the status found in each job's directory.
 #[must_use]
 pub fn listed(at: &Surroundings) -> Vec<Past> {
     let text = path(at).and_then(|path| fs::read(path).ok()).unwrap_or_default();
@@ -139,7 +139,7 @@ pub fn listed(at: &Surroundings) -> Vec<Past> {
         let record = dir.as_ref().and_then(|dir| dc_spool::job::load(dir).ok());
         past.has_files = record.is_some_and(|record| record.uuid.to_string() == past.uuid);
         if past.id.is_some() {
-            // Without its dcrun the job may go on: only the scheduler knows.
+            // A cluster job may outlive its dcrun: only the scheduler knows.
             let comm = past.pid.and_then(|pid| fs::read(format!("/proc/{pid}/comm")).ok());
             let running = Standing { state: State::Running, done: 0, failed: 0, total: 0 };
             past.standing = past.standing.or(comm.filter(|comm| comm == b"dcrun\n").map(|_| running));

@@ -1,5 +1,5 @@
-//! The journal's thread: writes records in batches, syncs them, and reports how far they are durable. An
-//! error is reported once and ends it: nothing is accepted after it.
+//! The journal thread: writes records in batches, syncs them and reports the last durable one. The first error is
+//! reported and ends the thread.
 
 use dc_client::mailbox::Mailbox;
 use dc_model::Record;
@@ -7,7 +7,7 @@ use dc_spool::journal::Writer;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// How long records may wait to be synced together with others, when nothing waits for them.
+/// Group commit delay: how long a record that is not urgent may wait to be synced with others.
 pub const GROUP_AGE: Duration = Duration::from_millis(10);
 
 #[derive(Debug)]
@@ -18,9 +18,9 @@ pub enum Told {
         /// How long the sync took.
         sync: Duration,
     },
-    /// The disk has no room for more than the ends of running attempts.
+    /// The disk has room only for recording the ends of running attempts.
     Full(String),
-    /// Nothing more will become durable.
+    /// A write or sync failed; no further record will become durable.
     Failed(String),
 }
 
@@ -43,7 +43,7 @@ impl Shared {
     }
 }
 
-/// The way to the journal's thread.
+/// Handle to the journal thread.
 #[derive(Debug)]
 pub struct Journal {
     shared: Arc<Shared>,
@@ -59,7 +59,7 @@ impl Journal {
         Ok(Self { shared, thread: Some(thread) })
     }
 
-    /// Hands records over, emptying `records`; with `sync_now` they are to be durable as soon as can be.
+    /// Queues and drains `records`. With `sync_now` they are synced without the group commit delay.
     pub fn append(&self, records: &mut Vec<(u64, Record)>, sync_now: bool) {
         if records.is_empty() && !sync_now {
             return;
@@ -74,7 +74,7 @@ impl Journal {
         }
     }
 
-    /// Drops the file with whatever was not written: its directory is about to be removed. Does not wait.
+    /// Closes the journal without writing queued records or waiting, because its directory is about to be removed.
     pub fn discard(self) {
         let mut waiting = self.shared.lock();
         waiting.records.clear();
@@ -83,18 +83,18 @@ impl Journal {
         self.shared.changed.notify_one();
     }
 
-    /// Makes the rest durable, ends the thread and closes the file.
+    /// Syncs the queued records, joins the thread and closes the file.
     pub fn close(mut self) {
         self.shared.lock().closed = true;
         self.shared.changed.notify_one();
         if let Some(thread) = self.thread.take() {
-            // A panic there has been told on standard error already.
+            // A panic in the thread has already been printed to stderr.
             let _ = thread.join();
         }
     }
 }
 
-/// Waits for a batch that is old enough or to be synced now; `None` when there will be no more.
+/// Waits until a batch is old enough or urgent. Returns `None` once the journal is closed and drained.
 fn next_batch(shared: &Shared) -> Option<Vec<(u64, Record)>> {
     let mut waiting = shared.lock();
     while waiting.records.is_empty() && !waiting.closed {

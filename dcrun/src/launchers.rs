@@ -1,6 +1,5 @@
-//! Options of mpirun, mpiexec and srun with long names behind one dash: those that dcrun has are renamed to
-//! dcrun's, the others are refused with a hint what to use instead. Otherwise `-hostfile` would be read as
-//! `-h`, and `-envall` as a file called nvall.
+//! Translates the single-dash long options of mpirun, mpiexec and srun. Supported ones become dcrun's options, and the
+//! others are rejected with a hint. Otherwise `-hostfile` would be read as `-h`, and `-envall` as a file called nvall.
 //!
 //! Only exact words of the tables match. Otherwise the rest of the word is a value: `-n4`, `-eerr.txt`.
 
@@ -8,13 +7,13 @@ use crate::cli::Cli;
 use std::ffi::OsString;
 use thiserror::Error;
 
-/// An option of another launcher.
+/// An option of another launcher that dcrun rejects.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum LauncherError {
     /// dcrun has no such option.
     #[error("{given} is an option of mpirun: {instead}")]
     Other { given: String, instead: &'static str },
-    /// It would be read as `-h` with a value attached.
+    /// An unknown option that would be read as `-h` with a value attached.
     #[error("there is no option {given}; dcrun --help lists the options")]
     Unknown { given: String },
 }
@@ -146,7 +145,7 @@ pub fn translate(args: Vec<OsString>) -> Result<Vec<OsString>, LauncherError> {
     translate_with(args, |_, _| Ok(false))
 }
 
-/// The same, after `takes` has seen each option: it may take it, and the arguments that follow.
+/// Like [`translate_options`], but first offers each option to `takes`, which may consume it and its arguments.
 pub fn translate_with(
     args: Vec<OsString>,
     mut takes: impl FnMut(&str, &mut dyn Iterator<Item = OsString>) -> Result<bool, LauncherError>,
@@ -200,9 +199,9 @@ pub fn translate_with(
     Ok(out)
 }
 
-/// Another launcher's option that dcrun takes.
+/// How dcrun accepts another launcher's option.
 enum Foreign {
-    /// Under this name of dcrun's.
+    /// Replace it with this dcrun option.
     Named(String),
     Already,
 }
@@ -304,7 +303,7 @@ mod tests {
             assert!(refused.starts_with(option) && refused.contains(": "), "{refused}");
         }
         assert!(matches!(translate(words("dcrun -hx ls")), Err(LauncherError::Unknown { .. })));
-        // No word is listed twice, and none is dcrun's own.
+        // No option is listed twice, and none is dcrun's own.
         let refused = REFUSED.iter().flat_map(|(_, names)| names.iter());
         let mut all: Vec<&str> =
             refused.chain(ALREADY).copied().chain(SAME.iter().map(|(name, _)| *name)).collect();

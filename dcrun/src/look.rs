@@ -17,7 +17,7 @@ pub fn plan(
     at: &Surroundings,
     machine: &mut Machine,
 ) -> Result<u8, Error> {
-    // Other programs' formats and described machines are about one host's CPUs.
+    // Export formats and described machines cover a single host, so do not ask the cluster.
     let offer =
         (format.is_none() && machine.must_be_here().is_ok()).then(|| offer(job, sched, view, at)).flatten();
     let is_resumable = view.continues || offer.as_ref().is_none_or(|(_, is_private)| !is_private);
@@ -38,7 +38,7 @@ pub fn plan(
     give_out_by(view, at, |out| show::plan::page(&record, &plan, &found, canvas, out))
 }
 
-/// The nodes that the job would run on, and whether their daemons end with it; `None`: this machine.
+/// Returns the nodes that the job would run on, and whether their daemons end with the job. `None` means this machine.
 fn offer(job: &request::NewJob, sched: &Sched, view: &View, at: &Surroundings) -> Option<(Offer, bool)> {
     let target = remote::find(sched, at).map_err(Error::from);
     let ask = |target| remote::offer(&target, &job.nodes.wants, view).map(|offer| (offer, target.is_private));
@@ -93,7 +93,7 @@ fn give_out(bytes: &[u8], view: &View, at: &Surroundings) -> Result<u8, Error> {
     give_out_by(view, at, |out| out.write_all(bytes))
 }
 
-/// The same, piece by piece.
+/// Like [`write_output`], but streams the output through a callback.
 fn give_out_by(
     view: &View,
     at: &Surroundings,
@@ -113,7 +113,7 @@ fn give_out_by(
     written(write(&mut out).and_then(|()| out.flush()))
 }
 
-/// The exit status after writing to standard output.
+/// Maps the result of writing to stdout to an exit status.
 fn written(result: std::io::Result<()>) -> Result<u8, Error> {
     match result {
         Ok(()) => Ok(exit::OK),

@@ -12,7 +12,7 @@ pub fn is_called(args: &[OsString]) -> bool {
     args.first().and_then(|name| Path::new(name).file_name()).is_some_and(|name| name == "dcmpiexec")
 }
 
-/// Reads the command line, and adds its variables to `at`.
+/// Parses dcmpiexec's command line and adds the variables that it sets to the environment.
 pub fn read(args: Vec<OsString>, at: &mut Surroundings) -> Result<Cli, Error> {
     let has_programs = args.iter().any(|arg| arg == ":");
     let mut cli = Cli::read(launchers::translate_with(args, |option, rest| {
@@ -37,7 +37,7 @@ pub fn read(args: Vec<OsString>, at: &mut Surroundings) -> Result<Cli, Error> {
 #[derive(Clone)]
 struct Variable {
     name: OsString,
-    /// `None`: the inherited one.
+    /// `None` keeps the inherited value.
     value: Option<OsString>,
 }
 

@@ -1,4 +1,4 @@
-//! `--notify` of a job that dcrun stays with: dcrun runs the command itself, after the merge and the output.
+//! `--notify` for a job that is not detached: dcrun runs the command itself, after the merge and the output.
 
 use crate::request::View;
 use crate::{signals, words};

@@ -6,10 +6,10 @@ use std::io;
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
-/// As many symbolic links as the system follows.
+/// Linux's limit on symbolic links in a path lookup.
 const LINKS_MAX: usize = 40;
 
-/// The descriptor that a path leads to, if it does.
+/// Returns the descriptor of this process that `path` resolves to, if any.
 #[must_use]
 pub fn number(path: &Path) -> Option<i32> {
     let own = PathBuf::from(format!("/proc/{}/fd", std::process::id()));
@@ -24,7 +24,8 @@ pub fn number(path: &Path) -> Option<i32> {
     None
 }
 
-/// Creates or truncates a file for writing; for a path to an own descriptor, gives that descriptor.
+/// Creates or truncates a file for writing. If the path resolves to a descriptor of this process, writes to that
+/// instead.
 pub fn create(path: &Path) -> io::Result<File> {
     match number(path) {
         Some(1) => Ok(io::stdout().as_fd().try_clone_to_owned()?.into()),

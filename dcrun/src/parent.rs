@@ -6,7 +6,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, getpid, getppid};
 
-/// Reports the end of that process; with `ends`, dcrun then ends as by SIGTERM.
+/// Prints a message when dcrun's parent exits. With `stops_job`, dcrun then sends itself SIGTERM.
 pub fn watch(ends: bool) {
     let parent = getppid();
     // Without pidfd_open, or in another PID namespace, there is nothing to wait for.

@@ -1,5 +1,5 @@
-//! `--pty`: a job of one rank that has a terminal (`dcd/src/starter/pty.rs`). dcrun's own terminal is in raw mode only while
-//! that rank runs, so Ctrl-C still ends the wait for cores.
+//! `--pty`: a job of one rank, to which the starter gives a pseudo-terminal. dcrun's own terminal is in raw mode only
+//! while that rank runs, so Ctrl-C still ends the wait for cores.
 
 use crate::cli::Cli;
 use crate::request::RequestError;
@@ -19,9 +19,9 @@ const LOOK_MS: u8 = 200;
 static TERMINAL: Mutex<Option<Terminal>> = Mutex::new(None);
 
 struct Terminal {
-    /// The mode to restore.
+    /// The terminal mode to restore at exit.
     mode: Termios,
-    /// The size that the rank was sent last.
+    /// The window size last sent to the rank.
     window: Option<(u16, u16)>,
 }
 
@@ -29,7 +29,7 @@ fn terminal() -> MutexGuard<'static, Option<Terminal>> {
     TERMINAL.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Replaces `--pty` by the options and the kernel that it stands for.
+/// Expands `--pty` into the options and the wrapper command that it implies.
 pub fn expand(mut cli: Cli) -> Result<Cli, RequestError> {
     if !cli.pty || cli.kernel.is_empty() {
         return Ok(cli);
@@ -47,11 +47,12 @@ pub fn expand(mut cli: Cli) -> Result<Cli, RequestError> {
     Ok(cli)
 }
 
-/// Makes a command run on a terminal that stands for this process's. `before`: shell commands that run first.
+/// Wraps a command so that it runs on a pseudo-terminal connected to this process's terminal. `before`: shell commands
+/// that run first.
 pub fn wrap(command: &mut Vec<OsString>, before: &str) -> Result<(), RequestError> {
     let mode = tcgetattr(io::stdin()).map_err(|_| RequestError::Pty("needs a terminal as standard input"))?;
     *terminal() = Some(Terminal { mode, window: None });
-    // The rank's parent is the starter, wherever the node has its program.
+    // The rank's parent is the starter, so this finds the starter's executable on any node.
     let line = format!("{before}exec /proc/$PPID/exe {ROLE_WORD} {WORD} \"$@\"");
     command.splice(..0, ["/bin/sh", "-c", &line, "sh"].map(OsString::from));
     Ok(())
@@ -61,7 +62,7 @@ pub fn is_on() -> bool {
     terminal().is_some()
 }
 
-/// Waits for typed keys or a new size of the window, and returns their frames; nothing at the end of the input.
+/// Waits for keystrokes or a window resize and returns them as frames. Returns no bytes at end of input.
 pub fn frames(keys: impl FnOnce() -> io::Result<Vec<u8>>) -> io::Result<Vec<u8>> {
     let stdin = io::stdin();
     let mut has_keys = false;
@@ -86,10 +87,10 @@ pub fn frames(keys: impl FnOnce() -> io::Result<Vec<u8>>) -> io::Result<Vec<u8>>
     }
 }
 
-/// Gives the terminal its mode back.
+/// Restores the terminal's original mode.
 pub fn restore() {
     if let Some(terminal) = terminal().take() {
-        // It fails if the terminal is gone.
+        // Fails only if the terminal is gone.
         let _ = tcsetattr(io::stdin(), SetArg::TCSANOW, &terminal.mode);
     }
 }

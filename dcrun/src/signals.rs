@@ -1,14 +1,14 @@
-//! Signals to dcrun, as events: what each asks for, and the counting of Ctrl-C.
+//! Reads signals sent to dcrun, maps each to an action, and counts Ctrl-C presses.
 
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::time::Duration;
 
-/// Signals that end the job with status 128 + their number; ranks get them.
+/// Signals that are forwarded to the ranks and end the job with status 128 + their number.
 const ENDING: [Signal; 4] = [Signal::SIGTERM, Signal::SIGHUP, Signal::SIGQUIT, Signal::SIGXCPU];
 
-/// Signals that are only passed on to the ranks.
+/// Signals that are only forwarded to the ranks.
 const PASSED: [Signal; 4] = [Signal::SIGUSR1, Signal::SIGUSR2, Signal::SIGALRM, Signal::SIGCONT];
 
 /// Two presses of Ctrl-C within this time stop the job.
@@ -19,8 +19,8 @@ const TOGETHER: Duration = Duration::from_secs(1);
 pub struct Signals(SignalFd, SigSet);
 
 impl Signals {
-    /// Blocks the signals, to be read here. Must run before any thread is started, or that thread would still
-    /// receive them. Ignored signals stay ignored, as under nohup(1): if blocked, they would be read here.
+    /// Blocks the signals and opens a signalfd for them. Must run before any thread is started, or that thread would
+    /// still receive them. Ignored signals are not blocked, so they stay ignored, as under nohup(1).
     pub fn take_over() -> nix::Result<Self> {
         let ignored = dc_host::process::ignored_signals();
         let wanted = ENDING.into_iter().chain(PASSED).chain([Signal::SIGINT, Signal::SIGTSTP]);
@@ -42,8 +42,8 @@ impl Signals {
     }
 }
 
-/// Lets signals end or stop the process while `wait` runs. For waits that may never end and leave nothing to
-/// clean up: the other end of a pipe, standard error that nobody reads.
+/// Runs `wait` with the terminating and stop signals unblocked. For waits that may never end and leave nothing to clean
+/// up, such as opening a pipe or writing to an unread stderr.
 pub fn let_end<T>(wait: impl FnOnce() -> T) -> T {
     let fatal: SigSet = ENDING.into_iter().chain([Signal::SIGINT, Signal::SIGTSTP]).collect();
     let before = fatal.thread_swap_mask(nix::sys::signal::SigmaskHow::SIG_UNBLOCK);
@@ -53,8 +53,8 @@ pub fn let_end<T>(wait: impl FnOnce() -> T) -> T {
     done
 }
 
-/// Blocks SIGTERM in a job, for a command that may stop its own job: that signal can come sooner than the
-/// scheduler's answer, and callers such as submitit take the command's death for a failure.
+/// Blocks SIGTERM inside a job, for a command that may cancel its own job. The signal can arrive before the scheduler's
+/// reply, and callers such as submitit treat the command's death as a failure.
 pub fn outlive_own_stop() {
     if std::env::var_os("DC_JOB_ID").is_some() {
         // Blocking a valid signal cannot fail.
@@ -101,7 +101,7 @@ impl dc_client::Interrupt for Signals {
     }
 }
 
-/// What a signal asks for.
+/// The action that dcrun takes for a signal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Wish {
     Tell,
@@ -112,13 +112,13 @@ pub enum Wish {
     /// Request a checkpoint of all ranks, then stop the job as SIGTERM does.
     SaveAndEnd,
     KillNow,
-    /// Pass this signal on.
+    /// Forward this signal to the ranks.
     Pass(u8),
-    /// Stop the ranks and dcrun, until it is told to go on.
+    /// Suspend the ranks and dcrun until SIGCONT.
     Hold,
-    /// Stop dcrun alone.
+    /// Suspend only dcrun.
     HoldSelf,
-    /// End dcrun alone, because of this signal.
+    /// Exit because of this signal and leave the job running.
     Leave(u8),
     Nothing,
 }
@@ -130,7 +130,7 @@ pub struct Presses {
 }
 
 impl Presses {
-    /// What this signal asks for now. Without a terminal there is no second Ctrl-C to wait for.
+    /// Returns the action for this signal. Without a terminal, the first SIGINT already stops the job.
     pub fn on_signal(&mut self, signal: u8, now_ns: u64, has_terminal: bool) -> Wish {
         match Signal::try_from(i32::from(signal)) {
             Ok(Signal::SIGINT) => {}

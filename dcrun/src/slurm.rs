@@ -1,5 +1,5 @@
-//! The Slurm job that dcrun runs in: its remaining time, its memory, and its requeue. A script of dc has Slurm's
-//! variables too, and is none.
+//! The Slurm job that dcrun runs in: remaining time, memory and requeue. A dc job script also has Slurm's variables,
+//! but does not count as a Slurm job.
 
 use crate::words;
 use dc_command::slurm::{command, is_in_dc_job};
@@ -11,8 +11,8 @@ fn number(name: &str) -> Option<u64> {
     env::var(name).ok().filter(|_| !is_in_dc_job())?.parse().ok()
 }
 
-/// The nodes of the allocation, unless this process belongs to a task of a step, which keeps to its own cores.
-/// The shell of `srun --pty` stands for the whole allocation.
+/// Number of nodes in the Slurm allocation. `None` inside a task of a step, which stays on its own cores; the shell of
+/// `srun --pty` counts as the whole allocation.
 pub fn nodes() -> Option<u64> {
     let is_in_shell = number("SLURM_PTY_PORT").is_some() && number("SLURM_PROCID") == Some(0) && !is_task();
     let is_in_step = number("SLURM_STEP_NUM_TASKS").is_some() && !is_in_shell;
@@ -25,7 +25,7 @@ pub fn nodes() -> Option<u64> {
         .filter(|nodes| *nodes > 0 && !is_in_step)
 }
 
-/// Whether Slurm has started this very process.
+/// Whether this process itself is a Slurm task, rather than a descendant of one.
 pub fn is_task() -> bool {
     number("SLURM_TASK_PID") == Some(u64::from(std::process::id()))
 }
@@ -43,7 +43,7 @@ pub fn left_by_environment() -> Option<Duration> {
     Some(end.saturating_sub(SystemTime::now().duration_since(UNIX_EPOCH).ok()?))
 }
 
-/// The remaining time, at the cost of a request to Slurm's controller; `None` without a limit.
+/// Asks Slurm's controller for the remaining time; `None` without a limit.
 pub fn ask_left() -> Option<Duration> {
     let ask = || {
         let job = nodes().and(number("SLURM_JOB_ID"))?.to_string();
@@ -52,9 +52,9 @@ pub fn ask_left() -> Option<Duration> {
         let mut child =
             squeue.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().ok()?;
         let text = child.stdout.take().map(std::io::read_to_string);
-        // dcrun's loop may have reaped it.
+        // dcrun's event loop may already have reaped the child.
         let _ = child.wait();
-        // The number of an array lists all its members.
+        // For an array's job id, squeue lists all array tasks.
         text?.ok()?.lines().find_map(|line| Some(line.strip_prefix(&format!("{job} "))?.to_owned()))
     };
     match ask() {
@@ -63,10 +63,10 @@ pub fn ask_left() -> Option<Duration> {
     }
 }
 
-/// Has Slurm queue the batch job again, whose script then goes on with the job (`--continue`).
-/// Slurm ends this process soon after that. Outside of a Slurm job nothing is done.
+/// Asks Slurm to requeue the batch job, whose script then resumes the job (`--continue`). Slurm ends this process soon
+/// after. Does nothing outside a Slurm job.
 pub fn requeue() {
-    // One member of an array has the array's number, which stands for all members.
+    // One array task shares the array's job id, which would requeue all tasks.
     let member = number("SLURM_ARRAY_JOB_ID").zip(number("SLURM_ARRAY_TASK_ID"));
     let member = member.map(|(array, index)| format!("{array}_{index}").into());
     let Some(job) = member.or_else(|| env::var_os("SLURM_JOB_ID").filter(|_| !is_in_dc_job())) else {

@@ -2,10 +2,10 @@
 
 use tracing_subscriber::EnvFilter;
 
-/// The variable: a filter such as `debug`.
+/// The environment variable that holds the log filter, such as `debug`.
 pub const VARIABLE: &str = "DC_LOG";
 
-/// Begins to write what the variable asks for; a filter that cannot be read asks for everything.
+/// Starts logging if DC_LOG is set. An invalid filter enables all messages.
 pub fn maybe_start() {
     let Some(filter) = std::env::var_os(VARIABLE) else { return };
     let filter = EnvFilter::try_new(filter.to_string_lossy()).unwrap_or_else(|_| EnvFilter::new("trace"));

@@ -1,4 +1,4 @@
-//! `--web`: starts dcweb for this job, and prints its link. The job runs on whatever happens to dcweb.
+//! `--web`: starts dcweb for this job and prints its link. A failure of dcweb does not affect the job.
 
 use crate::words;
 use nix::unistd::Pid;
@@ -15,7 +15,7 @@ pub fn pid() -> Option<Pid> {
     PID.get().copied()
 }
 
-/// dcweb ends a few seconds after the result is dropped, or this process dies.
+/// Starts dcweb, which exits a few seconds after the returned child is dropped or this process dies.
 pub fn show(directory: Option<&Path>, at_scheduler: Option<&(u64, String)>) -> Option<Child> {
     let failed = |error| words::say(&format!("--web: cannot start dcweb: {error}; install it beside dcrun"));
     start(directory, at_scheduler).map_err(failed).ok()
@@ -28,7 +28,7 @@ fn start(directory: Option<&Path>, at_scheduler: Option<&(u64, String)>) -> io::
         Some((id, place)) => command.arg(format!("--job={id}")).arg(format!("--sched={place}")),
         None => command.arg("--").args(directory),
     };
-    // It must neither get the terminal's signals nor hold a pipe of the user's open.
+    // dcweb must neither receive the terminal's signals nor hold one of the user's pipes open.
     command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
     let mut child = command.spawn()?;
     let _ = PID.set(Pid::from_raw(child.id().cast_signed()));

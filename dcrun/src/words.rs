@@ -1,4 +1,4 @@
-//! dcrun's messages as bytes: each line with its prefix, control characters escaped.
+//! Formats and prints dcrun's messages: each line is prefixed, and control characters are escaped.
 
 use crate::events::{self, Event};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -7,28 +7,28 @@ use std::os::fd::AsFd;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The command's name, before each line of its own.
+/// The command name that prefixes each message line.
 static NAME: OnceLock<&str> = OnceLock::new();
 
-/// From here on lines begin with another command's name.
+/// Sets the command name that prefixes later messages.
 pub fn speak_as(name: &'static str) {
     let _ = NAME.set(name);
 }
 
-/// Whether standard error holds events alone.
+/// True when stderr carries only JSON events.
 static ARE_EVENTS: AtomicBool = AtomicBool::new(false);
 
-/// From here on each line is an event on standard error, so that a program can read all of it.
+/// Prints all later messages as JSON events, so that a program can parse all of stderr.
 pub fn become_events() {
     ARE_EVENTS.store(true, Ordering::Relaxed);
 }
 
-/// Appends the text as events.
+/// Appends each line of `text` as a JSON `message` event.
 pub fn append_events(out: &mut Vec<u8>, text: &str, t_ns: Option<u64>) {
     text.lines().for_each(|text| out.extend(events::line(&Event::Message { text }, t_ns)));
 }
 
-/// Appends the text as whole lines of dcrun's own, with `stamp` before the text of each.
+/// Appends each line of `text`, prefixed with the command name and `stamp`.
 pub fn append(out: &mut Vec<u8>, text: &str, stamp: &str) {
     for line in text.lines() {
         out.extend_from_slice(NAME.get().unwrap_or(&"dcrun").as_bytes());
@@ -39,7 +39,7 @@ pub fn append(out: &mut Vec<u8>, text: &str, stamp: &str) {
     }
 }
 
-/// Appends text with its control characters written out.
+/// Appends text with its control characters escaped.
 fn append_escaped(out: &mut Vec<u8>, text: &str) {
     let mut rest = text;
     while let Some(at) = rest.find(is_obeyed) {
@@ -57,7 +57,7 @@ fn is_obeyed(c: char) -> bool {
     c.is_control() || matches!(c, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// Writes the text to standard error at once: for use before the console starts and after it ends.
+/// Prints a message directly to stderr: for use before the console thread starts and after it ends.
 pub fn say(text: &str) {
     let mut bytes = Vec::new();
     if ARE_EVENTS.load(Ordering::Relaxed) {
@@ -69,7 +69,7 @@ pub fn say(text: &str) {
     let _ = std::io::stderr().write_all(&bytes);
 }
 
-/// As [`say`], unless standard error is a pipe that is full because nobody reads it.
+/// Like [`print_message`], but drops the message if stderr is a full pipe.
 pub fn say_if_read(text: &str) {
     let stderr = std::io::stderr();
     let mut fds = [PollFd::new(stderr.as_fd(), PollFlags::POLLOUT)];

@@ -9,7 +9,7 @@ use mpi::traits::*;
 struct Link {
     block: usize,
     rank: i32,
-    /// Their places in the block's state.
+    /// The cells' indices in the block's state.
     places: Vec<usize>,
     values: Vec<f64>,
 }

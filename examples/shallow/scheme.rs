@@ -6,11 +6,11 @@ use std::f64::consts::PI;
 const RADIUS: f64 = 6.37122e6;
 const GRAVITY: f64 = 9.80616;
 const ROTATION: f64 = 7.292e-5;
-/// Of the sea at rest, in m.
+/// The depth of the sea at rest, in m.
 const DEPTH: f64 = 4000.0;
 const WALL_DEG: f64 = 80.0;
 
-/// h, u and v.
+/// The number of fields: h, u and v.
 pub const FIELDS: usize = 3;
 
 /// The whole grid. Row 0 is the northernmost, column 0 begins at 180 W. Angles are in radians, indexed by row.
@@ -21,7 +21,7 @@ pub struct Grid {
     per_dy: f64,
     latitude: Vec<f64>,
     cos_centre: Vec<f64>,
-    /// At the cells' northern edges.
+    /// Cosine of the latitude at the cells' northern edges.
     cos_north: Vec<f64>,
     coriolis_north: Vec<f64>,
 }

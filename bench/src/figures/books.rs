@@ -1,5 +1,5 @@
-//! dcacct from start to exit, with a million jobs of 200 users and one year in the books; beside awk on the same
-//! jobs as text.
+//! Times dcacct from start to exit, on an accounting database with a million jobs of 200 users over one year, compared
+//! with awk on the same jobs as text.
 
 use crate::daemon::Cluster;
 use crate::error::BenchError;

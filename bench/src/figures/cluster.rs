@@ -111,7 +111,7 @@ fn restart(setting: &Setting) -> Result<Sample, BenchError> {
     Ok(times)
 }
 
-/// Starts a job whose ranks note when they began, and wait.
+/// Starts a job whose ranks report their start time and then wait.
 fn waiting(cluster: &Cluster, notes: &Notes, ranks: usize, restarts: usize) -> Result<Running, BenchError> {
     let this = std::env::current_exe().map_err(BenchError::io("find", "this program".as_ref()))?;
     let mut command = cluster.command("dcrun")?;

@@ -21,7 +21,7 @@ const ROWS: [(&str, &str); 8] = [
     ("numpy pool", "  ProcessPoolExecutor"),
 ];
 
-/// Each is the time of the first row over that of the second.
+/// Each target is for the time of the first named row over that of the second.
 const TARGETS: [(Target, &str, &str); 5] = [
     (Target::at_least("rate of submit / ProcessPoolExecutor's", 5.0), "submit pool", "submit dc"),
     (Target::at_least("rate of submit / Dask's", 1.0), "submit dask", "submit dc"),

@@ -49,7 +49,7 @@ struct Seen {
     watched: Watched,
 }
 
-/// Runs a job of one rank that does `way`, and `short` short subtasks.
+/// Runs a job with one rank in print mode `way`, plus `short` short subtasks.
 fn job(way: &str, reader: Reader, short: usize, setting: &Setting) -> Result<Seen, BenchError> {
     let this = std::env::current_exe().map_err(BenchError::io("find", "this program".as_ref()))?;
     let (list, events, file) =

@@ -9,7 +9,7 @@ use crate::{Setting, machine, runner, table};
 use serde_json::{Value, json};
 use std::process::Command;
 
-/// Both the neighbours and every second rank have unequal sums.
+/// Rank weights chosen so that both adjacent ranks and every second rank have unequal sums.
 const WEIGHTS: [&str; 4] = ["8", "6", "3", "1"];
 
 const BY_COST: Target = Target::at_most("by cost, of the time of the better of block and cyclic", 1.0);
@@ -53,7 +53,7 @@ fn placement(setting: &Setting) -> Result<Value, BenchError> {
     Ok(json!({ "targets": [target], "cost_s": cost, "block_s": block, "cyclic_s": cyclic }))
 }
 
-/// The time inside of the calls: a hundredth is below the noise between two whole runs.
+/// Measures the time inside the checkpoint calls, because 1 % is below the noise between two whole runs.
 fn checkpoints(setting: &Setting) -> Result<Value, BenchError> {
     if find("mpicc.mpich").is_none() {
         println!("checkpoints of examples/shallow: mpicc.mpich is not installed");

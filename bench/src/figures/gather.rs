@@ -17,10 +17,10 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::{fs, io};
 
-/// Of each of two processes.
+/// The result size of each of the two processes.
 const BYTES: usize = 128 << 20;
 const JOB: JobUuid = JobUuid([1; 16]);
-/// The two nodes are on this machine, and their MPI uses TCP all the same.
+/// Forces MPI to use TCP, although both nodes are on this machine.
 const BY_TCP: [(&str, &str); 5] = [
     ("UCX_TLS", "tcp,self"),
     ("UCX_NET_DEVICES", "lo"),
@@ -86,7 +86,7 @@ fn both_ways(
     dcrun: impl Fn() -> Result<Command, BenchError>,
 ) -> Result<Value, BenchError> {
     let events = setting.dir.join("events");
-    // Gives the job's number, and the event `gathered`.
+    // Returns the job id and the `gathered` event.
     let run = |options: &str| {
         let mut command = dcrun()?;
         command.arg(format!("--json={}", events.display())).args(options.split(' ')).stderr(Stdio::null());
@@ -136,7 +136,7 @@ fn make_results(dir: &Path) -> Result<(), Box<dyn Error + Send + Sync>> {
     Ok(fs::write(dir.join("wanted"), wanted)?)
 }
 
-/// Each program tells its own time, without its launch.
+/// Measures transfer rates. Each program reports its own time, excluding its launch.
 fn rates(
     setting: &Setting,
     dir: &Path,

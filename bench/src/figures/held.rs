@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 const JOBS: u64 = 100_000;
 const PEAK: Target = Target::at_most("peak memory with 100,000 held scripts, MB", 300.0);
 
-/// With an environment of about 9 kB.
+/// A job script's record, with an environment of about 9 kB.
 fn script(number: u64) -> JobRecord {
     let variables = (0..150u64).map(|i| {
         format!("PACKAGE_{i}_ROOT=/opt/software/{:016x}/share/doc", i.wrapping_mul(0x9e37_79b9_7f4a_7c15))

@@ -83,7 +83,8 @@ fn series(setting: &Setting, (compiler, flag): (&str, &str), ranks: u64) -> Resu
     Ok(json!({ "targets": targets, "first_s": first, "third_s": third, "true_weights_s": best }))
 }
 
-/// By CPU time in a loop of calls: a hundredth is below the noise between two whole runs.
+/// Measures the overhead of `--mpi-time` as CPU time in a loop of calls, because 1 % is below the noise between two
+/// whole runs.
 fn calls(setting: &Setting) -> Result<Value, BenchError> {
     let program = compile(MPICC, "calls", "", setting)?;
     let call_ns = |options: &[&str]| {

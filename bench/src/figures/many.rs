@@ -11,7 +11,7 @@ use std::time::Duration;
 
 const FEW: usize = 10_000;
 const MANY: usize = 100_000;
-/// `MANY` with `--quick`.
+/// Replaces `MANY_SUBTASKS` with `--quick`.
 const QUICK: usize = 30_000;
 const DEADLINE: Duration = Duration::from_secs(300);
 const GROWTH: Target = Target::at_most("CPU time a subtask, of what it is in the smaller job", 1.1);

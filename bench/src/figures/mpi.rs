@@ -17,7 +17,7 @@ const PROGRAM: &str = "program";
 const AS_FAST: Target = Target::at_most("of the launcher's time (the worse N)", 1.05);
 const HALF: Target = Target::at_most("of the launcher's time at N = 64", 0.5);
 
-/// Compiles a program of `bench/mpi`, in place of the one before. `libraries` is for a shell.
+/// Compiles a program of `bench/mpi`, replacing the previous one. `libraries` is shell text.
 pub(super) fn compile(
     compiler: &str,
     name: &str,
@@ -27,7 +27,7 @@ pub(super) fn compile(
     compile_sources(compiler, &format!("bench/mpi/{name}.c {libraries}"), setting)
 }
 
-/// The same of any sources and libraries, as words for the shell.
+/// Like [`compile`], for any sources and libraries given as shell text.
 pub(super) fn compile_sources(
     compiler: &str,
     sources: &str,

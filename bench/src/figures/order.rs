@@ -71,8 +71,8 @@ fn flood(setting: &Setting, jobs: u64) -> Result<[Sample; 2], BenchError> {
     Ok([idle, during].map(|all| Sample::new(all.iter().map(|took| took.as_secs_f64() * 1e3).collect())))
 }
 
-/// Queues jobs of one core, and with `is_mixed` a script of 1 to 32 nodes as each tenth; runs `ends` of them.
-/// Gives the CPU ms of each end, and the figures.
+/// Queues single-core jobs, with `is_mixed` every tenth a script of 1 to 32 nodes, and runs `ends` of them. Returns the
+/// CPU ms of each job end, and the figures.
 fn simulate(nodes: u32, jobs: u64, ends: u64, is_mixed: bool) -> Result<(Sample, Value), BenchError> {
     let (mut site, mib_before, start) = (Site::default(), resident_mib(), cpu_ns());
     site.add_nodes(nodes, CORES, &[]);

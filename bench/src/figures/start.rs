@@ -20,7 +20,7 @@ const LATE_MAX: usize = 3;
 /// A launcher, and its command for n times `/bin/true`.
 pub(super) struct Peer {
     pub name: &'static str,
-    /// The path of its program, if installed.
+    /// The path of the launcher, if installed.
     pub found: Option<PathBuf>,
     pub command: fn(&Path, usize, &Setting) -> Result<Command, BenchError>,
 }

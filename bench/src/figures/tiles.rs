@@ -1,6 +1,5 @@
-//! 64 lanes, 512 equal tiles of the real mask, kernels that sleep in proportion to their cells: how close the
-//! makespan comes to the sum divided by 64. Compared with the same tiles in file order, as `xargs -P 64`
-//! takes them.
+//! 64 ranks, 512 equal tiles of the real mask, kernels that sleep in proportion to their cells: how close the makespan
+//! comes to the sum divided by 64. Compared with the same tiles in file order, as `xargs -P 64` takes them.
 
 use super::split::read_mask;
 use crate::error::BenchError;
@@ -18,7 +17,7 @@ use std::time::Duration;
 const LANES: usize = 64;
 /// Columns and rows of tiles.
 const TILES: (u32, u32) = (32, 16);
-/// The makespan if no lane ever waited.
+/// The makespan if no rank were ever idle.
 const IDEAL: Duration = Duration::from_secs(20);
 const TARGET: Target = Target::at_most("dcrun's time of sum/64", 1.02);
 const DEADLINE: Duration = Duration::from_secs(120);

@@ -18,13 +18,13 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 const MANY: u64 = 100_000;
-/// Of a job that is watched: enough for five requests of each viewer.
+/// Launches of the watched job: enough for five requests from each viewer.
 const LAUNCHES: u64 = 8_000;
 const VIEWERS: u32 = 50;
-/// A page asks this often.
+/// How often a page polls.
 const POLL: Duration = Duration::from_secs(1);
 const DEADLINE: Duration = Duration::from_secs(600);
-/// For something to appear in the list of jobs.
+/// Timeout for a job to appear in the job list.
 const VISIBLE: Duration = Duration::from_secs(60);
 
 const SUBTASKS: Target = Target::at_most("first view of all subtasks, s", 1.0);
@@ -54,7 +54,7 @@ fn dcrun(cluster: &Cluster, subtasks: u64, options: &[&str]) -> Result<std::proc
     Ok(command)
 }
 
-/// The time of these requests to a dcweb that has seen nothing yet.
+/// Times these requests against a freshly started dcweb.
 fn first_view(cluster: &Cluster, routes: &[String], repeats: usize) -> Result<Sample, BenchError> {
     let once = |_| {
         let (web, began) = (serve(cluster)?, Instant::now());
@@ -99,7 +99,7 @@ fn change(cluster: &Cluster, id: usize) -> Result<f64, BenchError> {
     Ok((began.elapsed() + POLL).as_secs_f64())
 }
 
-/// Asks as a job's page does, until the job is over.
+/// Polls as a job's page does, until the job is over.
 fn view(web: &Web, key: &str, is_over: &AtomicBool) -> Result<(), BenchError> {
     let mut cursor = String::new();
     fetch(web, &format!("jobs/{key}/layout"))?;
@@ -119,7 +119,7 @@ fn view(web: &Web, key: &str, is_over: &AtomicBool) -> Result<(), BenchError> {
     Ok(())
 }
 
-/// Launches a second of a cluster's job.
+/// Measures a cluster job's launches per second, with this many viewers.
 fn rate(cluster: &Cluster, launches: u64, viewers: u32) -> Result<f64, BenchError> {
     let (web, is_over) = (serve(cluster)?, AtomicBool::new(false));
     let job = Running::start(&mut dcrun(cluster, launches, &[])?)?;

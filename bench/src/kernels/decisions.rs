@@ -63,7 +63,7 @@ struct World {
     records: u64,
     out: Vec<Action>,
     steps_ms: Vec<f32>,
-    /// As in the daemon.
+    /// Huge pages are used as in the daemon.
     huge_pages: HugePages,
 }
 

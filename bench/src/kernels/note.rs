@@ -1,4 +1,4 @@
-//! The kernel that notes when its `main` began, and waits to be killed.
+//! The kernel that records when its `main` started, and waits to be killed.
 
 use std::fs::OpenOptions;
 use std::io::Write;

@@ -1,4 +1,4 @@
-//! The progress bar on a terminal; the one file that names indicatif.
+//! The terminal progress bar. This is the only file that uses indicatif.
 
 use crate::show::progress::Progress;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
@@ -19,7 +19,7 @@ impl Bar {
         bar
     }
 
-    /// Draws how far the job is now.
+    /// Redraws the bar with the current progress.
     pub fn show(&self, progress: &Progress) {
         self.0.set_message(progress.beside_bar());
         // The number of items may be unknown, and then the bar stays empty.
@@ -33,7 +33,7 @@ impl Bar {
         self.0.suspend(write)
     }
 
-    /// Removes the bar for good.
+    /// Removes the bar permanently.
     pub fn clear(&self) {
         self.0.finish_and_clear();
     }

@@ -12,16 +12,16 @@ use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// How much may be kept for a reader.
+/// Limit on events buffered for a slow or absent reader.
 const WAITING_BYTES_MAX: usize = 64 << 20;
-/// How long dcrun waits for a reader after the job's end: one that was started together with it may be late.
+/// How long dcrun waits for a reader after the job ends. A reader started together with dcrun may be late.
 const LATE: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(10);
 
 #[derive(Debug)]
 pub struct EventFile {
     path: PathBuf,
-    /// A named pipe; it is not open as long as nobody reads it.
+    /// Whether the path is a named pipe, which stays unopened until it has a reader.
     is_pipe: bool,
     file: Option<File>,
     bytes: Vec<u8>,
@@ -55,7 +55,7 @@ impl EventFile {
     /// Writes as much as possible without blocking; at the end everything, if there is a reader.
     ///
     /// # Errors
-    /// When it cannot be written, or has no reader.
+    /// If the write fails, or the pipe has no reader.
     pub fn flush(&mut self, is_end: bool) -> io::Result<()> {
         if self.bytes.is_empty() {
             return Ok(());

@@ -1,5 +1,5 @@
-//! All that dcrun shows: one thread owns standard output, standard error, the bar and the event file. Other
-//! threads only put commands into its mailbox, so that a blocked reader never delays a decision.
+//! The console thread, which owns stdout, stderr, the progress bar and the event file. Other threads only send it
+//! commands, so a blocked reader never delays a decision.
 
 mod bar;
 mod event_file;
@@ -19,24 +19,24 @@ use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Commands to the console, in order.
+/// A command to the console thread. Commands run in order.
 #[derive(Debug)]
 enum Command {
     Say(String),
     Event(Vec<u8>),
     Attach(UnixStream),
     Show(Progress),
-    /// Bytes for standard output or standard error as they are, after all that ranks have written so far.
+    /// Write raw bytes to stdout or stderr, after all rank output received so far.
     Pass {
         stderr: bool,
         bytes: Vec<u8>,
-        /// Told whether they were written.
+        /// Receives whether the write succeeded.
         written: SyncSender<bool>,
     },
     Finish,
 }
 
-/// Messages of the console to its owner.
+/// A message from the console thread to its owner.
 #[derive(Debug)]
 pub enum Told {
     /// Standard output cannot be written; nothing more is written there.
@@ -48,7 +48,7 @@ pub enum Told {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Style {
     None,
-    /// A line from time to time.
+    /// Print a progress line periodically.
     Lines,
     Bar,
 }
@@ -60,17 +60,16 @@ pub enum Events {
     File(EventFile),
 }
 
-/// How a console is set up.
 #[derive(Debug)]
 pub struct Setup {
-    /// Put the rank before each line: the number of ranks.
+    /// The number of ranks, if each line is to be prefixed with its rank.
     pub label: Option<u32>,
     pub style: Style,
     pub events: Events,
     pub began: Instant,
 }
 
-/// The handle on the console's thread.
+/// Handle to the console thread.
 #[derive(Debug)]
 pub struct Console {
     commands: Mailbox<Command>,
@@ -80,12 +79,12 @@ pub struct Console {
     is_used: AtomicBool,
 }
 
-/// Lets another thread write to standard output; it blocks until its bytes are written.
+/// Lets another thread write to stdout through the console, blocking until the bytes are written.
 #[derive(Clone, Debug)]
 pub struct Pass(Mailbox<Command>);
 
 impl Pass {
-    /// Writes the bytes. While it waits, it asks every `look` whether that is still wanted.
+    /// Writes the bytes. While waiting, calls `check` every `check_interval`, and returns its error if it fails.
     pub fn write(
         &self,
         stderr: bool,
@@ -108,10 +107,10 @@ impl Pass {
 }
 
 impl Console {
-    /// Starts the thread; `told` is called from it.
+    /// Starts the console thread, which reports its events through the callback.
     ///
     /// # Errors
-    /// When there is no thread or descriptor to be had.
+    /// If the thread or a descriptor cannot be created.
     pub fn start(setup: Setup, told: impl Fn(Told) + Send + 'static) -> io::Result<Self> {
         let commands = Mailbox::new()?;
         let has_events = !matches!(setup.events, Events::None);
@@ -126,7 +125,7 @@ impl Console {
         self.commands.push(command);
     }
 
-    /// Writes messages of dcrun's own.
+    /// Prints a dcrun message.
     pub fn say(&self, text: impl Into<String>) {
         self.ask(Command::Say(text.into()));
     }
@@ -136,29 +135,28 @@ impl Console {
         self.has_events
     }
 
-    /// Writes one event: a whole line.
+    /// Writes one JSON event, which must be a whole line.
     pub fn event(&self, line: Vec<u8>) {
         self.ask(Command::Event(line));
     }
 
-    /// Shows a starter's output from here on, after all output of the previous one.
+    /// Starts showing a starter's output, after all output of the previous starter.
     pub fn attach(&self, output: UnixStream) {
         self.commands.push(Command::Attach(output));
     }
 
-    /// Access to standard output, for results that are merged into it.
+    /// Returns a writer for results that are merged to stdout.
     #[must_use]
     pub fn pass(&self) -> Pass {
         Pass(self.commands.clone())
     }
 
-    /// Shows how far the job is.
     pub fn show(&self, progress: Progress) {
         self.ask(Command::Show(progress));
     }
 
-    /// Writes what is left, removes the bar, and ends the thread. To be called when all output is reported as
-    /// written: if there was nothing else, this does not wait. With `patience`, it waits no longer for a reader.
+    /// Flushes, removes the progress bar and ends the thread. Call this once all rank output is reported as written; if
+    /// there was no other output, it does not wait. `timeout` limits the wait for a slow reader.
     pub fn finish(self, patience: Option<Duration>) {
         if !self.is_used.load(Ordering::Relaxed) {
             return;
@@ -171,7 +169,7 @@ impl Console {
             }
             std::thread::park_timeout(patience / 100);
         }
-        // A panic there has been told on standard error already.
+        // A panic in the thread has already been printed to stderr.
         let _ = self.thread.join();
     }
 }
@@ -190,17 +188,17 @@ pub fn is_stdout_gone() -> bool {
     matches!(poll(&mut [PollFd::new(stdout.as_fd(), PollFlags::empty())], PollTimeout::ZERO), Ok(1))
 }
 
-/// Writes to standard output at once, where no console is started.
+/// Writes directly to stdout, for tasks that start no console.
 pub fn write_stdout(bytes: &[u8]) -> io::Result<()> {
     streams::write_all(io::stdout().as_fd(), bytes)
 }
 
-/// Standard output for [`io::Write`].
+/// An unbuffered [`io::Write`] for stdout.
 #[derive(Debug)]
 pub struct Stdout;
 
 impl Stdout {
-    /// For many small pieces.
+    /// Returns a buffered stdout, for many small writes.
     pub fn pieces() -> io::BufWriter<Self> {
         io::BufWriter::with_capacity(1 << 16, Self)
     }

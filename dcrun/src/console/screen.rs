@@ -1,4 +1,4 @@
-//! The console's thread: commands and output in, bytes out.
+//! The console thread's loop: reads commands and rank output, and writes them out.
 
 use super::bar::Bar;
 use super::streams::Streams;
@@ -19,7 +19,7 @@ use std::sync::mpsc::SyncSender;
 use std::time::{Duration, Instant};
 
 const READ_BYTES: usize = 256 << 10;
-/// Messages of the first minute carry no time.
+/// Messages have no timestamp during the first minute.
 const UNSTAMPED: Duration = Duration::from_secs(60);
 
 pub struct Screen<F> {
@@ -30,7 +30,7 @@ pub struct Screen<F> {
     bar: Option<Bar>,
     events: Events,
     began: Instant,
-    /// Whether dcrun's messages carry the time: they go to a file or a mail, and are read later.
+    /// Whether messages have timestamps, because they go to a file or a mail and are read later.
     has_stamps: bool,
     /// Starters' outputs, the oldest first; only the first one is read.
     sources: VecDeque<Source>,
@@ -82,7 +82,7 @@ impl<F: Fn(Told)> Screen<F> {
         }
     }
 
-    /// Appends dcrun's messages to what ranks have written.
+    /// Queues a dcrun message after the rank output.
     fn say(&mut self, text: &str) {
         if matches!(self.events, Events::Stderr) {
             let t_ns = self.t_ns();
@@ -92,12 +92,12 @@ impl<F: Fn(Told)> Screen<F> {
         self.streams.lines(|out| words::append(out, text, &stamp));
     }
 
-    /// The time for an event that is made here.
+    /// The timestamp for an event created by this thread.
     fn t_ns(&self) -> Option<u64> {
         u64::try_from(self.began.elapsed().as_nanos()).ok()
     }
 
-    /// Appends bytes that are not a rank's to what ranks have written, and writes them.
+    /// Writes raw bytes after all rank output that has arrived.
     fn pass(&mut self, stderr: bool, bytes: Vec<u8>, written: &SyncSender<bool>, buffer: &mut [u8]) {
         while self.is_ready() {
             if self.read(buffer) {
@@ -120,7 +120,7 @@ impl<F: Fn(Told)> Screen<F> {
         let _ = poll(&mut fds, dc_client::mailbox::look_again());
     }
 
-    /// Carries out a command; gives whether it was the last.
+    /// Runs a command. Returns true if it was `Finish`.
     fn on_command(&mut self, command: Command, buffer: &mut [u8]) -> bool {
         match command {
             Command::Say(text) => self.say(&text),
@@ -153,7 +153,7 @@ impl<F: Fn(Told)> Screen<F> {
         }
     }
 
-    /// Whether the oldest starter has written something, or ended.
+    /// Whether the oldest starter's socket has data or is closed.
     fn is_ready(&self) -> bool {
         self.sources.front().is_some_and(|source| {
             let mut fds = [PollFd::new(source.socket.as_fd(), PollFlags::POLLIN)];
@@ -161,7 +161,7 @@ impl<F: Fn(Told)> Screen<F> {
         })
     }
 
-    /// Reads the oldest starter's output; gives whether that has ended.
+    /// Reads the oldest starter's output. Returns true at its end.
     fn read(&mut self, buffer: &mut [u8]) -> bool {
         if !self.is_ready() {
             return false;
@@ -208,12 +208,12 @@ impl<F: Fn(Told)> Screen<F> {
     }
 }
 
-/// The time before a message, where it may matter: a run that ends within a minute needs none.
+/// Returns the timestamp prefix for a message: empty during the first minute of a run.
 fn stamp(elapsed: Duration, now: &Now) -> String {
     if elapsed < UNSTAMPED { String::new() } else { now.long() + " " }
 }
 
-/// What a rank has written to standard error, as events.
+/// Appends a rank's stderr as JSON `output` events.
 fn as_events(out: &mut Vec<u8>, piece: &Output, t_ns: u64) {
     for line in piece.bytes.split_inclusive(|byte| *byte == b'\n') {
         let (subtask, attempt, rank) = (piece.subtask.0, piece.attempt.0, piece.rank.0);
@@ -222,8 +222,8 @@ fn as_events(out: &mut Vec<u8>, piece: &Output, t_ns: u64) {
     }
 }
 
-/// Takes all whole frames; false when the stream is not a starter's. With `event_ns`, standard error becomes
-/// events with that time.
+/// Consumes all complete frames. Returns false on a malformed frame. With `event_ns`, stderr becomes events with that
+/// timestamp.
 fn drain(frames: &mut FrameBuffer, streams: &mut Streams, event_ns: Option<u64>) -> bool {
     loop {
         match frames.next_frame() {

@@ -8,16 +8,16 @@ use nix::sys::stat::fstat;
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 
-/// An open last line up to this length is held back from a terminal while a bar is drawn there.
+/// An unterminated last line up to this length is held back while the progress bar is drawn.
 const HELD_BYTES_MAX: usize = 256 << 10;
 
 #[derive(Debug)]
 pub struct Streams {
     out: Stream,
     err: Stream,
-    /// Both are one file: then everything is written through one descriptor, which keeps the order.
+    /// Whether stdout and stderr are the same file. Then one descriptor is used for both, to keep the order.
     one_file: bool,
-    /// Width of the rank before each line; `None`: no rank.
+    /// Width of the rank label before each line; `None` for no label.
     label: Option<usize>,
     /// The first failure to write standard output, until it is taken.
     failure: Option<io::Error>,
@@ -51,14 +51,14 @@ impl Streams {
         }
     }
 
-    /// Appends bytes that are not a rank's output, as they are.
+    /// Appends raw bytes that are not rank output.
     pub fn pass(&mut self, stderr: bool, bytes: Vec<u8>) {
         let (buffer, cursor) = self.turn_to(stderr);
         let (subtask, attempt, rank) = Default::default();
         cursor.plain(buffer, &Output { subtask, attempt, rank, stderr, last: true, bytes });
     }
 
-    /// Whether it can still be written.
+    /// Whether the stream is still writable.
     #[must_use]
     pub fn is_open(&self, stderr: bool) -> bool {
         let stream = if stderr && !self.one_file { &self.err } else { &self.out };
@@ -72,7 +72,7 @@ impl Streams {
         write(buffer);
     }
 
-    /// The buffer to append to, and its cursor.
+    /// Returns the buffer and cursor for stdout or stderr.
     fn turn_to(&mut self, stderr: bool) -> (&mut Vec<u8>, &mut Cursor) {
         let stream = if stderr && !self.one_file { &mut self.err } else { &mut self.out };
         (&mut stream.buffer, &mut stream.cursor)
@@ -84,7 +84,7 @@ impl Streams {
         [&self.out, &self.err].iter().any(|stream| stream.terminal && !stream.buffer.is_empty())
     }
 
-    /// Writes everything that is queued, but while `bar` is drawn on the terminal, no line without an end.
+    /// Writes all queued output. While `bar` is drawn, an unterminated last line is held back from the terminal.
     pub fn flush(&mut self, bar: bool) {
         for i in 0..2 {
             let stream = if i == 0 { &mut self.out } else { &mut self.err };
@@ -97,7 +97,7 @@ impl Streams {
         }
     }
 
-    /// Why standard output cannot be written any more; told once.
+    /// Takes the error that closed stdout. It is returned only once.
     pub fn take_failure(&mut self) -> Option<io::Error> {
         self.failure.take()
     }
@@ -109,7 +109,7 @@ impl Stream {
         Self { fd, terminal, buffer: Vec::new(), cursor: Cursor::default(), closed: false }
     }
 
-    /// Length of the last line, if it has no end yet.
+    /// Length of the last line, if it is unterminated.
     fn open_bytes(&self) -> usize {
         let open = self.buffer.iter().rev().take_while(|b| **b != b'\n').count();
         if open <= HELD_BYTES_MAX { open } else { 0 }
@@ -128,7 +128,7 @@ impl Stream {
     }
 }
 
-/// Writes everything, also to a descriptor that somebody made non-blocking.
+/// Writes all bytes, even if another process made the descriptor non-blocking.
 pub fn write_all(fd: BorrowedFd<'_>, mut bytes: &[u8]) -> io::Result<()> {
     while !bytes.is_empty() {
         match nix::unistd::write(fd, bytes) {

@@ -6,19 +6,19 @@ use std::ops::Range;
 
 /// The shortest side of a tile: MOM's halo must fit into it.
 pub const SIDE_MIN: u32 = 4;
-/// The most ranks a layout is sought for.
+/// The largest number of ranks for which a layout is searched.
 pub const RANKS_MAX: u32 = 1 << 14;
 /// The largest grid; its sums take 4 bytes a cell.
 pub const CELLS_MAX: u64 = 1 << 28;
-/// Sea so near to a tile keeps it, as its grid is read through the halo: the width that MOM6 itself uses.
+/// A tile with sea within this many cells is not masked, because its halo reads them. MOM6 uses the same width.
 const HALO: u32 = 2;
-/// What the halo of either side adds to a tile's side when sizes are compared.
+/// Cells that the halos on both sides add to a tile's side when sizes are compared.
 const MARGIN: u64 = 2 * SIDE_MIN as u64;
 /// A tile's longer side is at most this many times its shorter one, where any layout allows it.
 const ASPECT_MAX: u64 = 4;
 
-/// The sizes of the `parts` parts into which MOM cuts `cells` cells: mirrored where both numbers allow that, else the
-/// larger ones first. Empty where a part would have no cell.
+/// The sizes of the `parts` tiles into which MOM cuts `cells` cells: mirrored where both numbers allow that, else the
+/// larger ones first. Empty if a tile would have no cell.
 #[must_use]
 pub fn sizes(cells: u32, parts: u32) -> Vec<u32> {
     let is_mirrored = match (cells % 2, parts % 2) {
@@ -50,12 +50,12 @@ pub fn sizes(cells: u32, parts: u32) -> Vec<u32> {
 pub struct Layout {
     pub nx: u32,
     pub ny: u32,
-    /// Column and row of each, counted from 0; by rows.
+    /// Column and row of each land tile, counted from 0, in row order.
     pub dry: Vec<(u32, u32)>,
 }
 
 impl Layout {
-    /// The most and the fewest tiles that can compute.
+    /// The number of tiles, which is the most ranks that the layout can use.
     #[must_use]
     pub fn most(&self) -> u32 {
         self.nx * self.ny
@@ -67,7 +67,7 @@ impl Layout {
     }
 }
 
-/// Counts effective cells of any rectangle.
+/// A summed-area table that counts the effective cells of any rectangle.
 pub struct Sea {
     nx: u32,
     ny: u32,
@@ -137,7 +137,7 @@ impl Sea {
         Some(Layout { nx, ny, dry })
     }
 
-    /// The layout whose largest tile, with its halo, is smallest, of those that exactly `ranks` ranks can compute.
+    /// Returns the layout for exactly `ranks` ranks whose largest tile, including its halo, is smallest.
     pub fn best(&self, ranks: u32) -> Result<Layout, ExportError> {
         if ranks > RANKS_MAX {
             return Err(ExportError::TooLarge);
@@ -147,7 +147,7 @@ impl Sea {
         for nx in 1..=(self.nx / SIDE_MIN).max(1) {
             for ny in ranks.div_ceil(nx)..=(self.ny / SIDE_MIN).max(1) {
                 let (width, height) = (u64::from(self.nx.div_ceil(nx)), u64::from(self.ny.div_ceil(ny)));
-                // So small that even tiles full of sea do not hold all of it.
+                // Even tiles full of sea would be too small to hold all sea cells.
                 if width * height * u64::from(ranks) < sea {
                     break;
                 }

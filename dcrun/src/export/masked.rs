@@ -37,7 +37,7 @@ pub fn write(export: &Export<'_>, out: &mut impl Write) -> Result<(), ExportErro
     Ok(())
 }
 
-/// How many parts of `asked` cells a side has, if MOM makes the same.
+/// Returns the number of tiles of `asked` cells along an axis, or an error if MOM would cut other sizes.
 fn parts(axis: &'static str, cells: u32, asked: u32) -> Result<u32, ExportError> {
     let parts = cells.div_ceil(asked);
     let sizes = sizes(cells, parts);

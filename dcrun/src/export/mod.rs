@@ -22,23 +22,23 @@ use thiserror::Error;
 pub enum ExportError {
     #[error("--plan={format} is for one machine: leave -N out")]
     Nodes { format: &'static str },
-    /// A rank without work.
+    /// A rank has no subtask.
     #[error(
         "--plan={format}: rank {rank} of {ranks} has no subtask in this plan, and the format needs one for each: give a \
          smaller -n, or --oversubscribe where this machine has too few cores"
     )]
     IdleRank { format: &'static str, rank: u32, ranks: u32 },
-    /// A subtask that no rank gets.
+    /// A subtask has no rank.
     #[error(
         "--plan=metis: subtask {name} has 0 cells and so no rank, and the format needs one for each line"
     )]
     NoRank {
-        /// Its name or number.
+        /// The subtask's name, or else its number.
         name: String,
     },
     #[error("--plan={format}: with --bind none a rank has no CPUs of its own to write down")]
     Unbound { format: &'static str },
-    /// A rank whose subtasks run at different places.
+    /// A rank's subtasks run on different CPUs.
     #[error(
         "--plan={format}: rank {rank} runs on CPUs {first}, then on {then}, and the format binds it once: give as many \
          ranks as subtasks"
@@ -50,33 +50,33 @@ pub enum ExportError {
          at once: give a smaller -n, or --oversubscribe"
     )]
     Turns { format: &'static str, first: u32, second: u32, cpus: String },
-    /// More than `map_cpu` can say.
+    /// A rank has several cores, which `map_cpu` cannot express.
     #[error(
         "--plan=map_cpu: rank {rank} has CPUs {cpus}, and the format names one a rank: --plan=rankfile has all"
     )]
     SeveralCores { rank: u32, cpus: String },
-    /// Hardware threads in a format of cores.
+    /// A rank has only some hardware threads of a core, but the format names whole cores.
     #[error(
         "--plan=rankfile: rank {rank} has CPUs {cpus}, a part of a core, and the format names whole cores: --bind core gives \
          those, --plan=map_cpu names CPUs"
     )]
     PartOfCore { rank: u32, cpus: String },
-    /// A mask table without a grid.
+    /// A mask table was requested without a grid.
     #[error("--plan=mom: a mask table needs a grid: give --domain FILE")]
     NoDomain,
-    /// Blocks that are no layout.
+    /// The blocks do not form a regular layout.
     #[error(
         "--plan=mom: MOM has a regular layout, not blocks of equal cost: leave --split out, or give the tiles as --split \
          WxH"
     )]
     Blocks,
-    /// Tiles that MOM would cut otherwise.
+    /// MOM would cut the tiles to other sizes.
     #[error(
         "--plan=mom: of {cells} {axis} MOM makes {parts} parts of {smallest} to {largest}, not of {asked}: give a side that \
          divides {cells}, or leave --split out"
     )]
     Uneven { axis: &'static str, cells: u32, parts: u32, smallest: u32, largest: u32, asked: u32 },
-    /// A number of ranks that the layout cannot have.
+    /// The layout does not fit this number of ranks.
     #[error("--plan=mom: a layout of {nx},{ny} takes {least} to {most} ranks, not {ranks}: give such an -n")]
     Ranks { nx: u32, ny: u32, least: u32, most: u32, ranks: u32 },
     #[error(
@@ -104,7 +104,7 @@ struct Export<'a> {
 /// Writes a plan to standard output. The inner error is that of writing.
 ///
 /// # Errors
-/// When the format cannot express the plan; then nothing is written.
+/// If the format cannot express the plan. Nothing is then written.
 pub fn write(format: PlanFormat, job: &NewJob, planned: &Planned) -> Result<io::Result<()>, ExportError> {
     let export = Export {
         record: &planned.record,

@@ -29,7 +29,7 @@ pub fn write(export: &Export<'_>, out: &mut impl Write) -> Result<(), ExportErro
     }
 }
 
-/// Cells that are not effective have a rank too: they follow their part's block.
+/// Writes the rank of each mesh cell. Cells that are not effective get the rank of their block.
 fn mesh(
     export: &Export<'_>,
     order: &[u32],
@@ -53,7 +53,7 @@ fn cells(export: &Export<'_>, domain: &Domain, out: &mut impl Write) -> Result<(
     let mut blocks: Vec<(Block, String)> = subtasks
         .filter_map(|(subtask, seat)| Some((subtask.block?, format!("{}\n", seat.as_ref()?.0))))
         .collect();
-    // The last is the next to begin.
+    // Sort so that the next block to start is last.
     blocks.sort_unstable_by_key(|(block, _)| std::cmp::Reverse(block.y0));
     let mut open: Vec<(Block, String)> = Vec::new();
     for y in 0..domain.ny() {

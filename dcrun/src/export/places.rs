@@ -1,4 +1,4 @@
-//! Where ranks run: a rankfile of Open MPI, and the list of CPUs that Slurm's `--cpu-bind` takes.
+//! Exports rank placement as an Open MPI rankfile, or as a CPU list for Slurm's `--cpu-bind`.
 
 use super::{Export, ExportError};
 use dc_model::CpuSet;
@@ -35,8 +35,8 @@ pub fn map_cpu(export: &Export<'_>, out: &mut impl Write) -> Result<(), ExportEr
     Ok(writeln!(out, "map_cpu:{}", first.join(","))?)
 }
 
-/// Each rank's CPUs. Every rank has some, one place for its whole life, and, without `--oversubscribe`, no other
-/// rank's.
+/// Returns each rank's CPUs. Fails unless every rank has one fixed, non-empty set, which without `--oversubscribe`
+/// overlaps no other.
 fn places(export: &Export<'_>, format: &'static str) -> Result<Vec<CpuSet>, ExportError> {
     if export.plan.node_count() > 1 {
         return Err(ExportError::Nodes { format });

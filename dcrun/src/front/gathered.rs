@@ -1,4 +1,4 @@
-//! Tells how the results of a cluster's job have come from its nodes.
+//! Reports how the results of a cluster job were gathered from its nodes.
 
 use super::Front;
 use crate::events::Event;
@@ -11,16 +11,16 @@ pub struct Gathered {
     pub results: u64,
     pub bytes: u64,
     pub nodes: u64,
-    /// The dcgather that has brought them; `None` if MPI was not chosen.
+    /// The dcgather that transferred the results, or why it failed; `None` if MPI was not chosen.
     pub by_mpi: Option<Result<PathBuf, NotByMpi>>,
     pub took_ns: u64,
 }
 
-/// Why results are left to dcrun's own connections.
+/// Why results were fetched over dcrun's own connections instead of MPI.
 #[derive(Clone, Debug)]
 pub struct NotByMpi {
     pub why: String,
-    /// The user has waited for a timeout.
+    /// Whether the MPI transfer failed only after a timeout.
     pub has_hung: bool,
 }
 

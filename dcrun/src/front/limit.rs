@@ -1,4 +1,4 @@
-//! The remaining time of a run. A job that can go on (`--continue`) is stopped before its Slurm job ends, as
+//! Tracks the remaining time of a run. A resumable job (`--continue`) is stopped before its Slurm job ends, as
 //! [`Closing`] advises.
 
 use super::{Driver, Front};
@@ -14,9 +14,9 @@ use std::time::Duration;
 
 const S: u64 = 1_000_000_000;
 const TICK_NS: u64 = S / 4;
-/// Shorter runs do not ask Slurm.
+/// Runs shorter than this never query Slurm.
 const FIRST_TICK_NS: u64 = S;
-/// A job is stopped only by an answer of at most this age: a limit may be raised, and a suspension moves it.
+/// Slurm's answer must be this recent to stop a job: the limit may be raised, and a suspension moves it.
 const FRESH_NS: u64 = 10 * S;
 
 #[derive(Debug, Default)]
@@ -29,9 +29,9 @@ pub(super) struct Limit {
     /// The end of the Slurm job.
     end_ns: Option<u64>,
     has_horizon: bool,
-    /// Whether the time of the signal before the limit has come.
+    /// Whether the warning signal before the limit has been sent, or is not needed any more.
     has_warned: bool,
-    /// Until when requested checkpoints are waited for, and the reason of the stop that follows.
+    /// Deadline for the requested checkpoints, and the reason for the stop that follows.
     saving: Option<(u64, StopReason)>,
 }
 
@@ -45,7 +45,7 @@ impl Limit {
         Self { due_ns: is_in_slurm.then_some(FIRST_TICK_NS), ..Self::default() }
     }
 
-    /// Asks Slurm beside the loop; without a thread, the next tick tries again.
+    /// Queries Slurm in a thread. If the thread cannot start, the next tick retries.
     fn ask(&mut self) {
         if self.asking.is_none() {
             self.asking = std::thread::Builder::new().name("squeue".to_owned()).spawn(slurm::ask_left).ok();
@@ -61,7 +61,7 @@ impl Limit {
 }
 
 impl Front {
-    /// Takes in what a rank reports of itself.
+    /// Records a rank's progress report.
     pub fn on_progress(&mut self, said: RankProgress) {
         self.job.on_progress(said.subtask, said.attempt, said.cells);
         let running = self.job.running(said.subtask).filter(|(lane, _)| lane.attempt == said.attempt);
@@ -92,7 +92,7 @@ impl Front {
         }
     }
 
-    /// Nothing runs any more: no deadline is due.
+    /// Cancels all deadlines, once nothing is running.
     pub fn stop_limit(&mut self) {
         (self.limit.due_ns, self.limit.has_warned) = (None, true);
     }
@@ -120,7 +120,7 @@ impl Front {
         has_own_time && (self.limit.has_horizon || self.limit.saving.is_some())
     }
 
-    /// The time that a last checkpoint may take, and so may the stop after it.
+    /// The time allowed for the last checkpoint, and again for the stop after it.
     fn saving_ns(&self) -> u64 {
         ns(self.view.grace()).min(self.limit.end_ns.map_or(u64::MAX, |end_ns| end_ns / 8))
     }
@@ -158,7 +158,7 @@ pub(super) fn save_and_stop(driver: &mut (impl Driver + ?Sized), reason: StopRea
     front.limit.due_ns = Some(now_ns);
 }
 
-/// Does what is due because of the remaining time.
+/// Sends the time limit warning, queries Slurm or stops the job, whichever is due.
 pub fn mind_limit(driver: &mut impl Driver) {
     let front = driver.front();
     let now_ns = front.now_ns();

@@ -1,4 +1,4 @@
-//! Lines about checkpoints and lost nodes: that a node makes no copies, and what a restart has had to go without.
+//! Warns when a node makes no checkpoint copies, and when a restart cannot use the newest checkpoint.
 
 use dc_client::replica::{Lane, Replica};
 use dc_model::cluster::data::NOT_COPIED;
@@ -7,14 +7,14 @@ use dc_model::{Restart, SubtaskId};
 use dcsched_core::job::Entry;
 use std::collections::BTreeMap;
 
-/// What is known of the attempts that have ended unfinished, until their subtasks start again.
+/// Tracks the checkpoints of unfinished attempts until their subtasks restart.
 #[derive(Default, Debug)]
 pub struct LostCheckpoints {
-    /// The checkpoint from which each running attempt went on.
+    /// The checkpoint that each running attempt resumed from.
     started_from: BTreeMap<SubtaskId, Restart>,
     /// The newest checkpoint of each subtask whose end was reported.
     newest: BTreeMap<SubtaskId, Option<Restart>>,
-    /// The node of each subtask that was lost with it.
+    /// For each subtask lost with its node, that node.
     lost_on: BTreeMap<SubtaskId, u32>,
     has_warned_not_copied: bool,
 }
@@ -24,10 +24,10 @@ impl LostCheckpoints {
         self.lost_on.insert(lane.subtask, lane.node);
     }
 
-    /// The line that a starter's report calls for.
+    /// Returns the warning to print for a starter's report, if any.
     pub fn on_report(&mut self, job: &Replica, node: u32, report: &FromStarter) -> Option<String> {
         match *report {
-            // Every node of the job may say it.
+            // Every node of the job may send this notice.
             FromStarter::Notice { ref text } if text.starts_with(NOT_COPIED) => {
                 let is_first = !std::mem::replace(&mut self.has_warned_not_copied, true);
                 is_first.then(|| format!("{}: {text}", job.host(node)))
@@ -51,7 +51,7 @@ impl LostCheckpoints {
         };
         let state = job.durable();
         let (newest, lost_on) = match &state.gang {
-            // The first rank speaks for all.
+            // For a gang, report once, when the first rank starts.
             Some(_) => {
                 let newest = std::mem::take(&mut self.newest).into_values().min().flatten();
                 (newest, std::mem::take(&mut self.lost_on).into_values().next())
@@ -70,7 +70,7 @@ impl LostCheckpoints {
     }
 }
 
-/// Why a restart is from this checkpoint; `None` if none was lost. What a lost node has written last is unknown.
+/// Explains why a restart uses this checkpoint; `None` if none was lost. The last checkpoint of a lost node is unknown.
 fn reason(from: Option<Restart>, newest: Option<Restart>, lost_host: Option<&str>) -> Option<String> {
     let step = |restart: Option<Restart>| restart.map(|it| it.step);
     Some(match (step(newest).filter(|newest| Some(*newest) > step(from)), lost_host) {

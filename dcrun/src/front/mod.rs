@@ -1,5 +1,5 @@
-//! The user's side of a job, whether it runs on this machine or in a cluster: messages, events, progress and
-//! counts. It makes no decisions and handles no processes.
+//! Reports a local or cluster job to the user: messages, events, progress and counts. Makes no scheduling decisions and
+//! handles no processes.
 
 mod gathered;
 mod limit;
@@ -39,65 +39,64 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// Messages from other threads to the loop.
+/// A message from another thread to dcrun's event loop.
 #[derive(Debug)]
 pub enum Notice {
     Console(console::Told),
-    /// Standard input was read; no bytes mean its end.
+    /// Bytes read from stdin; empty at end of input.
     Input(std::io::Result<Vec<u8>>),
     Items(crate::items::Told),
     Merged(MergeEnd),
     Gathered(Gathered),
 }
 
-/// The user's side of a job.
+/// Reports a running job to the user, and holds the state needed for that.
 pub struct Front {
     pub console: Console,
     pub mailbox: Mailbox<Notice>,
-    /// Standard input, where ranks are sent it.
+    /// Standard input, if it is forwarded to ranks.
     pub input: Option<Input>,
     pub items: Option<crate::items::Items>,
-    /// Sources of output that the console still reads.
+    /// Number of output streams that the console is still reading.
     open_outputs: u32,
     /// The predicted time of this run, in ns.
     pub predicted_ns: Option<u64>,
-    /// How dcrun behaves towards its user.
     pub view: View,
     pub record: JobRecord,
     /// The job's state, according to its records.
     pub job: Replica,
     pub began: Instant,
-    /// Counts of the work done so far.
     pub tally: Tally,
     /// The figures for the report.
     pub account: Account,
     pub pulse: Pulse,
     pub presses: Presses,
     pub role: FollowerRole,
-    /// The status with which dcrun is to end while the job goes on.
+    /// Set when dcrun is to exit with this status and leave the job running.
     pub leaves_with: Option<u8>,
-    /// The batch job is to be queued again when this job has stopped.
+    /// Whether to requeue the enclosing batch job once this job has stopped.
     pub is_requeue_due: bool,
     limit: limit::Limit,
     lost_checkpoints: lost_checkpoints::LostCheckpoints,
     step: step::Tasks,
-    /// Whether the report is shown without being asked for.
+    /// Whether the report is shown by default.
     pub has_costs: bool,
     /// The exit status of a failed rank, if dcrun uses the same one, and that rank.
     pub own_status: Option<(u8, Rank)>,
-    /// The last attempt that was looked at for its number of ranks, and that number.
+    /// The last attempt whose number of ranks was checked, and that number.
     ranks: (Attempt, u32),
     /// Repeated messages: launch failures and starters' notices.
     repeats: repeats::Repeats,
     /// Set once standard output cannot be written.
     pub stdout_failed: Option<StopReason>,
-    /// Ends that starters reported and that are not decided yet.
+    /// Attempt ends that starters reported, but that no record has confirmed yet.
     ends: BTreeMap<SubtaskId, watch::End>,
     /// Starters' notices held back under `-q`: printed if an attempt fails.
     unsaid: Vec<String>,
     /// Why the job is stopped, once it is.
     pub stop_reason: Option<StopReason>,
-    /// Stops the command that results are given to; `command_dies_ns`: when it is killed for not ending.
+    /// Handle that stops the merge command. `merge_kill_deadline_ns` is when that command is killed if it has not
+    /// exited.
     pub leash: exec::Leash,
     command_dies_ns: Option<u64>,
 }
@@ -106,7 +105,6 @@ pub struct Front {
 pub struct Parts {
     pub record: JobRecord,
     pub job: Replica,
-    /// How dcrun behaves towards its user.
     pub view: View,
     pub events: console::Events,
     pub began: Instant,
@@ -114,7 +112,7 @@ pub struct Parts {
     pub slots: u32,
     /// Figures of earlier runs for the report.
     pub account: Account,
-    /// Whether the report is shown without being asked for.
+    /// Whether the report is shown by default.
     pub has_costs: bool,
     /// The ranks' standard input, and how much of it is kept.
     pub stdin: (Source, u64),
@@ -125,7 +123,7 @@ impl Front {
     /// Starts the console.
     ///
     /// # Errors
-    /// When there is no thread or descriptor to be had.
+    /// If the thread or a descriptor cannot be created.
     pub fn start(parts: Parts) -> std::io::Result<Self> {
         let Parts { record, job, view, events, began, slots, account, has_costs, stdin, predicted_ns } =
             parts;
@@ -134,10 +132,10 @@ impl Front {
         let has_events = !matches!(events, console::Events::None);
         let style = match view.verbosity {
             Verbosity::Quiet => console::Style::None,
-            // Lines without an end are shown at once, which leaves no place for a bar below.
+            // Unbuffered output shows partial lines, which leaves no place for a bar below.
             _ if console::can_draw() && view.unbuffered => console::Style::None,
             _ if console::can_draw() => console::Style::Bar,
-            // `progress` events say the same.
+            // `progress` events carry the same information.
             _ if matches!(events, console::Events::Stderr) => console::Style::None,
             _ => console::Style::Lines,
         };
@@ -224,14 +222,14 @@ impl Front {
         }
     }
 
-    /// Prints a message for verbose output.
+    /// Prints a message only with `--verbose`.
     pub fn tell_detail(&self, text: impl FnOnce() -> String) {
         if self.view.verbosity == Verbosity::Verbose {
             self.console.say(text());
         }
     }
 
-    /// What a signal asks for.
+    /// Returns the action for a signal.
     pub fn on_signal(&mut self, signal: u8) -> Wish {
         let now_ns = self.now_ns();
         if self.view.requeues && signal == Signal::SIGUSR1 as u8 {
@@ -249,7 +247,7 @@ impl Front {
         self.role.adapt(wish, self.view.dies_with_parent)
     }
 
-    /// Standard output cannot be written: gives the reason with which the job is to be stopped, if it is.
+    /// Handles a failed write to stdout. Returns the stop reason if the job must stop.
     pub fn on_stdout_failed(&mut self, error: &std::io::Error) -> Option<StopReason> {
         let is_watcher = self.role.only_watches();
         let (reason, status) = match error.kind() {

@@ -1,4 +1,4 @@
-//! When progress is shown next.
+//! Timers for the progress display and for `progress` events.
 
 use crate::console::Style;
 
@@ -29,10 +29,10 @@ impl Beat {
     }
 }
 
-/// What is to be shown now.
+/// Which progress outputs are due.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Due {
-    /// The bar, or a line.
+    /// The progress bar or a progress line is due.
     pub display: bool,
     pub event: bool,
 }
@@ -45,7 +45,7 @@ pub struct Pulse {
 }
 
 impl Pulse {
-    /// For this style of display, with or without events. Short runs show nothing.
+    /// Creates the timers. The first tick is delayed, so short runs show no progress.
     #[must_use]
     pub fn new(style: Style, has_events: bool) -> Self {
         let display = match style {
@@ -56,7 +56,7 @@ impl Pulse {
         Self { display, event: has_events.then_some(Beat { due_ns: S, period_ns: 5 * S, grows: false }) }
     }
 
-    /// When something is due next.
+    /// The earlier deadline of the two timers.
     #[must_use]
     pub fn due_ns(&self) -> Option<u64> {
         [self.display, self.event].into_iter().flatten().map(|beat| beat.due_ns).min()

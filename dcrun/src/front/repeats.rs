@@ -1,11 +1,11 @@
-//! Messages that many ranks cause alike are printed once; the others are counted, and summed up in one line
-//! at the end.
+//! Deduplicates messages that many ranks cause: the first is printed, and the rest are counted and summarized at the
+//! end.
 
 use std::collections::BTreeMap;
 
 use crate::show::amount::counted;
 
-/// Lines that differ in nothing but numbers.
+/// Counts messages that differ only in their digits.
 #[derive(Debug, Default)]
 pub struct Repeats(BTreeMap<String, (String, u64)>);
 

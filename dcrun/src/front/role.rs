@@ -1,19 +1,19 @@
-//! What a dcrun is to its job, and so which of its own ends are the job's too (docs/cluster-states.md).
+//! The role of a dcrun for its job, which decides whether the job ends when dcrun does (docs/cluster-states.md).
 
 use crate::signals::Wish;
 use nix::libc::{SIGCONT, SIGHUP, SIGTERM};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum FollowerRole {
-    /// It has started the job.
+    /// This dcrun started the job.
     #[default]
     Owner,
-    /// It has attached to a job that needs a dcrun. The job's own may still run.
+    /// This dcrun attached to a job that needs a dcrun. The owner may still be running.
     Substitute,
-    /// It has attached to a batch or detached job.
+    /// This dcrun attached to a batch or detached job.
     Watcher,
-    /// It has attached from outside to a step of a script, or to a job of salloc or srun. Output and results stay with
-    /// the command that has started that.
+    /// This dcrun attached from outside to a script's step, or to a job of salloc or srun. Output and results stay with
+    /// the command that started it.
     StepWatcher,
 }
 
@@ -23,19 +23,19 @@ impl FollowerRole {
         matches!(self, Self::Watcher | Self::StepWatcher)
     }
 
-    /// What a signal means in this role, given what it means to an owner.
+    /// Adapts the owner's action for a signal to this role.
     #[must_use]
     pub fn adapt(self, wish: Wish, dies_with_parent: bool) -> Wish {
         let is = |signal: u8, number: i32| i32::from(signal) == number;
         match (self, wish) {
             (Self::Owner, _) => wish,
-            // The user has asked for the job to be stopped then.
+            // `--die-with-parent` asks for the job to be stopped.
             (_, Wish::End(signal)) if dies_with_parent && is(signal, SIGTERM) => wish,
             (Self::Substitute, Wish::End(signal)) if is(signal, SIGHUP) => Wish::Leave(signal),
             (Self::Substitute, _) => wish,
             (_, Wish::End(signal)) => Wish::Leave(signal),
             (_, Wish::Hold) => Wish::HoldSelf,
-            // It follows Ctrl-Z and a hang-up, and would continue a job that somebody has stopped.
+            // SIGCONT follows Ctrl-Z and a hang-up. Forwarding it would resume a job that somebody else suspended.
             (_, Wish::Pass(signal)) if is(signal, SIGCONT) => Wish::Nothing,
             _ => wish,
         }
@@ -58,7 +58,7 @@ impl FollowerRole {
         }
     }
 
-    /// The last line of a dcrun that leaves its job.
+    /// The message printed when dcrun detaches from its job.
     #[must_use]
     pub fn farewell(self, id: u64) -> String {
         let until = match self {

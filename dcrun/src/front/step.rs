@@ -1,4 +1,4 @@
-//! The user's side of a step of srun: Slurm's messages about its tasks, its status, and the options that end it early.
+//! Reports an srun step as Slurm does: task messages, exit status, and the options that end the step early.
 
 use super::{Driver, Front};
 use dc_client::replica::Ended;
@@ -25,7 +25,7 @@ pub struct StepView {
     pub on_failure: OnFailure,
     /// `--wait`: the other tasks are killed this long after the first has ended.
     pub wait_ns: Option<u64>,
-    /// `--immediate`: how long it may wait for cores.
+    /// `--immediate`: how long the step may wait for cores.
     pub patience_ns: Option<u64>,
     pub is_quiet: bool,
     /// `--no-kill`: the tasks on other nodes outlive a lost one.
@@ -46,7 +46,7 @@ pub(super) struct Tasks {
     /// How each task has ended; `None` if it was killed because an MPI rank had failed.
     ends: BTreeMap<u32, Option<Outcome>>,
     first_end_ns: Option<u64>,
-    /// Failures that are not told yet, by node and text, and when they are due.
+    /// Task failures not yet printed, by host and message, and when to print them.
     untold: BTreeMap<(String, String), Vec<u32>>,
     tell_ns: Option<u64>,
     /// The signal with which the step is to be stopped.
@@ -55,7 +55,7 @@ pub(super) struct Tasks {
     has_mpi_failed: bool,
 }
 
-/// What a shell would see of a task, and the signal that ended it.
+/// Returns whether a signal killed the task, and the status that a shell would see.
 fn status(outcome: Outcome) -> (bool, u8) {
     match outcome {
         Outcome::Signalled(_) => (true, outcome.status()),
@@ -80,7 +80,7 @@ fn text(outcome: Outcome) -> String {
 }
 
 impl Front {
-    /// Takes in a starter's report; returns whether nothing else is to be done with it.
+    /// Applies a starter's report to the step. Returns true if the report needs no further handling.
     pub(super) fn take_for_step(&mut self, node: u32, report: &FromStarter) -> bool {
         let Some(&StepView { on_failure, job, .. }) = self.view.step.as_ref() else { return false };
         match *report {
@@ -173,7 +173,7 @@ impl Front {
         self.step.is_stopped || self.step.stop.is_some()
     }
 
-    /// The step has waited for a while.
+    /// Prints Slurm's message that the step is waiting for resources.
     pub fn tell_step_waits(&mut self) {
         let Some(view) = self.view.step.as_ref().filter(|view| !view.is_quiet && !self.step.has_launched)
         else {
@@ -217,12 +217,13 @@ impl Front {
         }
     }
 
-    /// The status of srun, if this is a step; `own`: the status that dcrun would have.
+    /// Finishes the step and returns srun's exit status; `None` if this is no step. `own` is the status that dcrun
+    /// would have.
     pub fn end_step(&mut self, own: u8) -> Option<u8> {
         self.view.step.as_ref()?;
         self.tell_tasks();
         self.say_unsaid();
-        // As in Slurm, a signal counts before any exit code.
+        // As in Slurm, a signal takes precedence over any exit code.
         let worst = self.step.ends.values().flatten().map(|outcome| status(*outcome)).max();
         let is_whole = self.step.ends.len() == self.record.options.ranks as usize;
         Some(match (worst.map_or(exit::OK, |(_, status)| status), own) {
@@ -233,7 +234,7 @@ impl Front {
     }
 }
 
-/// Does what is due for a step.
+/// Prints the step's due messages, and stops the step if a failure or deadline requires it.
 pub fn mind_step(driver: &mut impl Driver) {
     let front = driver.front();
     let now_ns = front.now_ns();

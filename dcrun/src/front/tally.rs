@@ -1,4 +1,4 @@
-//! Counts of the work done so far; with what ranks report of themselves, the job's progress.
+//! Counts finished work, and combines it with the ranks' reports into the job's progress.
 
 use crate::show::progress::Progress;
 use crate::show::state::Row;
@@ -13,27 +13,27 @@ const PREDICTED_MAX: usize = 200_000;
 
 #[derive(Clone, Debug, Default)]
 pub struct Tally {
-    /// Subtasks done, those without cells among them.
+    /// Subtasks done, including those without cells.
     pub done: u64,
-    /// Subtasks that failed for good, in this run.
+    /// Subtasks that failed permanently in this run.
     pub failed: u64,
-    /// Attempts that were started again.
+    /// Number of restarted attempts.
     pub restarts: u64,
     /// Cells of the subtasks done.
     cells_done: u64,
-    /// The part of them that was done before this run.
+    /// Cells that were done before this run.
     cells_before: u64,
     cells_total: u64,
     total: u64,
     one_each: bool,
     /// Subtasks that can run at once.
     slots: u32,
-    /// When each running attempt started.
+    /// The start time of each running attempt.
     started_ns: HashMap<SubtaskId, u64>,
 }
 
 impl Tally {
-    /// For a job in its current state.
+    /// Initializes the counters from the job's current state.
     #[must_use]
     pub fn new(spec: &JobSpec, durable: &Durable, slots: u32) -> Self {
         let needs = &spec.needs;
@@ -55,7 +55,7 @@ impl Tally {
         }
     }
 
-    /// Counts anew, after the job's state was replaced.
+    /// Recounts after the job's state was replaced.
     pub fn restart(&mut self, spec: &JobSpec, durable: &Durable) {
         *self = Self::new(spec, durable, self.slots);
     }
@@ -64,7 +64,6 @@ impl Tally {
         self.started_ns.insert(subtask, now_ns);
     }
 
-    /// When a running attempt started.
     #[must_use]
     pub fn started_ns(&self, subtask: SubtaskId) -> Option<u64> {
         self.started_ns.get(&subtask).copied()
@@ -94,7 +93,7 @@ impl Tally {
         }
     }
 
-    /// How far the job is.
+    /// Computes the job's current progress.
     #[must_use]
     pub fn progress(&self, job: &Replica, now_ns: u64) -> Progress {
         let running = job.all_running();
@@ -119,7 +118,7 @@ impl Tally {
         }
     }
 
-    /// Predicted time left: by the learned cost of the kernel, or by the speed so far if nothing is learned.
+    /// Predicts the remaining time from the kernel's learned cost, or else from the speed so far.
     fn left_ns(
         &self,
         job: &Replica,
@@ -175,7 +174,7 @@ fn still_cells(cells: u64, expected_ns: u64, ran_ns: u64) -> u64 {
     u64::try_from(left).unwrap_or(u64::MAX)
 }
 
-/// Cells that a running attempt reports as done; never more than it has.
+/// Cells that a running attempt reports as done, capped at its subtask's cells.
 fn cells_of(job: &Replica, running: &Lane) -> Option<u64> {
     let cells = job.spec().needs.get(running.subtask.index())?.cells;
     job.cells_reported(running).map(|said| said.min(cells))

@@ -1,4 +1,4 @@
-//! Messages and events about a job.
+//! Prints the messages and emits the JSON events of a running job.
 
 use super::Front;
 use super::pulse::Due;
@@ -17,33 +17,33 @@ use dc_spool::files::shown;
 use dc_spool::spool::Spool;
 use dcsched_core::job::{JobPhase, NextStart, is_worthwhile};
 
-/// The end of an attempt.
+/// How an attempt ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Ending {
     pub lane: Lane,
     pub outcome: Outcome,
-    /// How long it ran, in ns.
+    /// The attempt's run time, in ns.
     pub ran_ns: u64,
-    /// Whether dc had signalled it before.
+    /// Whether dc had signalled the attempt to stop.
     pub stopped: bool,
 }
 
-/// The decision about an attempt that failed by itself.
+/// A failed attempt, and the decision whether to retry it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Verdict {
     pub lane: Lane,
     pub outcome: Outcome,
-    /// Whether the kernel killed something for want of memory meanwhile.
+    /// Whether the OOM killer ended any process during the attempt.
     pub memory_short: bool,
-    /// The newest checkpoint it left.
+    /// The attempt's newest checkpoint.
     pub checkpoint: Option<Restart>,
-    /// Whether it got further than any before it.
+    /// Whether the attempt got further than all earlier ones.
     pub advanced: bool,
     /// Whether the subtask is tried again.
     pub retry: bool,
 }
 
-/// Why a job is stopped, as events name it.
+/// The name of a stop reason in JSON events.
 fn word(reason: StopReason) -> &'static str {
     match reason {
         StopReason::SubtaskFailed => "subtask_failed",
@@ -64,8 +64,8 @@ impl Front {
         }
     }
 
-    /// The job begins, or goes on. `spool`: its own directory, if it has one; `at_scheduler`: its number and the
-    /// scheduler's address in a cluster.
+    /// Reports that the job starts or resumes. `spool`: its own directory, if it has one; `at_scheduler`: its job id
+    /// and the scheduler's address in a cluster.
     pub fn tell_job(&self, spool: &str, at_scheduler: Option<(u64, &str)>) {
         let (completed, epoch) = (self.tally.done, self.account.next_run());
         let (name, uuid) = (&self.record.name, self.record.uuid.to_string());
@@ -138,7 +138,7 @@ impl Front {
         });
     }
 
-    /// An attempt has failed by itself. The decision about it is made, and `job` includes it.
+    /// Reports a failed attempt. The retry decision must already be applied to `job`.
     pub fn tell_failed(&mut self, verdict: &Verdict) {
         if self.view.step.is_some() {
             return;
@@ -182,7 +182,7 @@ impl Front {
         };
         let (restarts, raise) = (matches!(then, Then::Restart(_)), durable.sizes.raise(subtask));
         match outcome {
-            // The same file is missing for each of them.
+            // Every rank fails for the same missing file, so print it once.
             Outcome::NotLaunched { stage, .. } if !stage.may_pass() => self.say_once(failure::line(&failure)),
             Outcome::OutOfMemory if restarts && raise.mem_bytes > 0 => {
                 self.say(format!("{} with {}", failure::line(&failure), size::shown(raise.mem_bytes)));
@@ -215,7 +215,7 @@ impl Front {
         }
     }
 
-    /// A decision about the whole job.
+    /// Reports a `Stopping` record; ignores all others.
     pub fn tell_record(&self, record: &Record) {
         let Record::Stopping { reason } = record else { return };
         let text = match reason {
@@ -278,12 +278,12 @@ impl Front {
         self.say(state::lines(&progress, &rows).join("\n"));
     }
 
-    /// The progress that the user is shown, given that of the subtasks.
+    /// Converts subtask progress to what the user sees, which is items with `--items`.
     fn progress(&self, of_subtasks: Progress) -> Progress {
         self.items.as_ref().map_or(of_subtasks, |items| items.progress(of_subtasks))
     }
 
-    /// How far the job is.
+    /// Shows the progress and emits its event, whichever is due.
     pub fn tell_progress(&self, due: Due) {
         let mut progress = self.tally.progress(&self.job, self.now_ns());
         progress.limit_ns = self.limit_left_ns();
@@ -328,14 +328,14 @@ impl Front {
         stdout.filter(|_| status == exit::OK).unwrap_or_else(own)
     }
 
-    /// The status seen from outside: that of dcrun's own errors can be set by the user, a kernel's stays.
+    /// Applies `DC_EXIT_ERROR` to dcrun's own errors. A kernel's exit status is unchanged.
     #[must_use]
     pub fn last_status(&self, status: u8) -> u8 {
         let is_kernels = self.own_status.is_some_and(|(own, _)| own == status);
         if is_kernels { status } else { crate::error::outward(status) }
     }
 
-    /// Prints the job's report; if subtasks cost alike, as in four times `hostname`, only when asked for.
+    /// Prints the job's report. If all subtasks cost the same, as in four times `hostname`, prints it only on request.
     pub fn tell_report(&self) {
         self.items.iter().for_each(|items| items.tell_report(self));
         let wants_lines = match self.view.verbosity {
@@ -360,7 +360,7 @@ impl Front {
         self.event(|| show::report::event(&self.record.subtasks, &report));
     }
 
-    /// Removes a job's directory, and says what is left of it.
+    /// Removes a job's directory and reports anything left behind.
     pub fn remove(&self, spool: Spool) {
         let path = spool.path().to_owned();
         match spool.remove() {

@@ -1,5 +1,5 @@
-//! Handles a job's records and starters' reports, wherever the job runs, and the user's signals, which a
-//! [`Driver`] carries out.
+//! Handles a job's records, starters' reports and the user's signals, for either back end. A [`JobControl`] carries out
+//! the signal actions.
 
 use super::pulse::Due;
 use super::{Ending, Front, Verdict};
@@ -18,24 +18,24 @@ use nix::sys::signal::Signal;
 
 const SIGKILL: u8 = 9;
 
-/// How an attempt ended, as its starter told it.
+/// An attempt's end as reported by its starter.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct End {
     attempt: Attempt,
     outcome: Outcome,
-    /// How long it ran, in ns.
+    /// The attempt's run time, in ns.
     ran_ns: u64,
-    /// Whether dc had signalled it before.
+    /// Whether dc had signalled the attempt to stop.
     stopped: bool,
-    /// Whether the kernel killed something for want of memory meanwhile.
+    /// Whether the OOM killer ended any process during the attempt.
     memory_short: bool,
 }
 
 impl Front {
-    /// Applies the next record, and reports what follows from it; gives the attempt that it ends.
+    /// Applies and reports the next record. Returns the attempt that the record ends, if any.
     ///
     /// # Errors
-    /// When the record does not fit; nothing is changed then.
+    /// If the record contradicts the job's state, which is then unchanged.
     pub fn on_record(&mut self, record: &Record) -> Result<Option<Ended>, Contradiction> {
         let ended = self.job.apply(record)?;
         self.account.on_record(record);
@@ -74,8 +74,7 @@ impl Front {
         Ok(ended)
     }
 
-    /// Reports the decided end of an attempt, with its starter's details if there are any. Gives whether
-    /// memory was short.
+    /// Reports the recorded end of an attempt, with its starter's details if known. Returns whether memory was short.
     fn on_ended(&mut self, ended: Option<Ended>, outcome: Outcome, stopped: bool) -> bool {
         let Some(Ended { lane, ran_ns }) = ended else { return false };
         let told = self.ends.remove(&lane.subtask).filter(|end| end.attempt == lane.attempt);
@@ -91,7 +90,7 @@ impl Front {
 
     fn on_given_up(&mut self, ended: Option<Ended>, why: GiveUp) {
         let Some(Ended { lane, .. }) = ended else { return };
-        // The ranks of an MPI job are all given up for one lost node; the other nodes have reported their ends.
+        // One lost node abandons all ranks of an MPI job; the other nodes have reported their ends.
         let is_reported = self.ends.get(&lane.subtask).is_some_and(|end| end.attempt == lane.attempt);
         let has_failed = self.job.spec().is_gang() && self.tally.failed > 0;
         let is_lost = why == GiveUp::NodeLost && !is_reported && !self.job.is_surviving_node(lane.node);
@@ -108,7 +107,7 @@ impl Front {
         }
     }
 
-    /// Handles a starter's report, in its place among the records.
+    /// Handles a starter's report, in order with the records.
     pub fn on_report(&mut self, node: u32, report: &FromStarter) {
         if self.take_for_step(node, report) {
             return;
@@ -126,7 +125,7 @@ impl Front {
                     self.tell_ranks(*attempt);
                 }
             }
-            // Attempts that are decided have been reported already.
+            // Attempts whose end is already recorded have been reported.
             FromStarter::Ended { subtask, attempt, outcome, ran_ns, stopped, memory_short, .. }
                 if self.job.running(*subtask).is_some_and(|(lane, _)| lane.attempt == *attempt) =>
             {
@@ -151,7 +150,7 @@ impl Front {
         }
     }
 
-    /// Tells the number of ranks of an MPI job, where it may change and has.
+    /// Reports when an MPI job with a rank range (`-n MIN-MAX`) changes its number of ranks.
     fn tell_ranks(&mut self, attempt: Attempt) {
         let (last, known) = self.ranks;
         if self.record.options.ranks_min.is_none() || attempt <= last {
@@ -167,20 +166,20 @@ impl Front {
         }
     }
 
-    /// The starter is gone: its last notices may say why.
+    /// Prints the notices held back under `-q`, which may explain why the starter died.
     pub fn say_unsaid(&mut self) {
         self.unsaid.drain(..).for_each(|text| self.console.say(text));
     }
 
-    /// The time limit is near, and ranks get a signal.
+    /// Reports that the ranks are sent the time limit warning signal.
     pub fn tell_warning(&self, warning: Warning) {
         let left = amount::duration(warning.before_ms.saturating_mul(1_000_000));
         let name = failure::signal_name(warning.signal);
         self.say_if_not_quiet(format!("the time limit is reached in {left}: the ranks get signal {name}"));
     }
 
-    /// How a merge command is started: with the job's environment and directory, and the tag by which a
-    /// resume finds processes left over.
+    /// Builds the merge command's context: the job's environment and directory, and the tag by which a resume finds
+    /// leftover processes.
     #[must_use]
     pub fn around_command(&self, hello: &Hello, files_max: Option<(u64, u64)>) -> exec::Surroundings {
         let mut env = hello.variables();
@@ -189,7 +188,7 @@ impl Front {
         exec::Surroundings { cwd, env, spool, console: self.console.pass(), files_max }
     }
 
-    /// Stops the command that results are given to, as ranks are stopped.
+    /// Stops the merge command in the same way as ranks.
     fn stop_command(&mut self, reason: StopReason) {
         let signal = match reason {
             StopReason::Interrupted => Signal::SIGINT as u8,
@@ -202,12 +201,12 @@ impl Front {
         }
     }
 
-    /// The merge has ended, and its command with it.
+    /// Cancels the kill deadline once the merge command has ended.
     pub fn on_merge_ended(&mut self) {
         self.command_dies_ns = None;
     }
 
-    /// When the display is due, or the merge command is to be killed.
+    /// The reporter's next deadline: progress display, merge kill, time limit or step.
     #[must_use]
     pub fn due_ns(&self) -> Option<u64> {
         [
@@ -222,7 +221,7 @@ impl Front {
         .min()
     }
 
-    /// Does what is due; gives what is to be shown of the progress, if anything.
+    /// Kills an overdue merge command. Returns the progress outputs that are due, if any.
     pub fn on_time(&mut self) -> Option<Due> {
         let now_ns = self.now_ns();
         if self.command_dies_ns.is_some_and(|due| now_ns >= due) {
@@ -233,7 +232,7 @@ impl Front {
     }
 }
 
-/// Carries out what the user asks for by signals: the run on this machine, or the scheduler of a cluster.
+/// Controls a running job on behalf of signals and deadlines. Implemented by the local and the cluster back end.
 pub trait Driver {
     fn front(&mut self) -> &mut Front;
 
@@ -242,13 +241,13 @@ pub trait Driver {
     /// Kills all ranks at once.
     fn kill_ranks(&mut self);
 
-    /// Sends all ranks a signal; they go on.
+    /// Sends a signal to all ranks without stopping the job.
     fn signal_ranks(&mut self, signal: u8);
 
-    /// The time limit is near.
+    /// Sends the ranks the time limit warning signal.
     fn warn_ranks(&mut self, warning: Warning);
 
-    /// Requests a checkpoint of all ranks, with SIGCONT, which does no harm.
+    /// Requests a checkpoint from all ranks, using the harmless SIGCONT.
     fn request_checkpoints(&mut self);
 
     /// Starts no subtask that is predicted to take longer than this.
@@ -292,7 +291,7 @@ pub trait Driver {
         }
     }
 
-    /// Ctrl-Z: stops first the ranks, then dcrun. They continue when dcrun does.
+    /// Ctrl-Z: suspends the ranks, then dcrun. The ranks resume when dcrun does.
     fn hold(&mut self) {
         self.tell_and_signal(SIGSTOP as u8);
         self.flush();
@@ -305,7 +304,7 @@ pub trait Driver {
         self.signal_ranks(signal);
     }
 
-    /// Kills the merge's command, or all ranks where there is none.
+    /// Kills the merge command if one is running, or else all ranks.
     fn kill_now(&mut self) {
         let leash = &self.front().leash;
         if leash.pid().is_some() {

@@ -1,4 +1,4 @@
-//! Tests of the input that ranks are sent: from its beginning, independently of each other, up to the limit.
+//! Tests of stdin forwarding: replay from the start, independent ranks, and the buffer limit.
 
 use super::*;
 
@@ -10,7 +10,7 @@ fn input(only: Option<u32>, kept_bytes_max: u64) -> Input {
     input
 }
 
-/// What a rank is sent when it asks for more from `at`.
+/// Returns what a rank is sent when it requests input from offset `at`.
 fn sent(input: &mut Input, subtask: u32, at: u64) -> (Vec<u8>, Option<InputThen>) {
     input.on_want(SubtaskId(subtask), Attempt(1), at, 4);
     let (mut all, mut last) = (Vec::new(), None);
@@ -70,7 +70,7 @@ fn each_of_all_goes_its_own_way() {
     input.on_read(Ok(b"abcd".to_vec()));
     assert_eq!(sent(&mut input, 0, 0).0, b"abcd");
     assert_eq!(sent(&mut input, 1, 0).0, b"abcd");
-    // The second rank takes nothing more; the first goes on, and is not held up.
+    // The second rank stops reading, which must not hold up the first.
     for start in [4, 8, 12] {
         sent(&mut input, 0, start);
         input.on_read(Ok(b"efgh".to_vec()));

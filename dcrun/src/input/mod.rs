@@ -1,8 +1,8 @@
-//! dcrun's own standard input on its way to ranks. It is read only when a rank has taken everything so far,
-//! and kept up to a limit, so that another attempt gets it from the beginning. Above the limit, input that
-//! all have taken is dropped, and an attempt that needs it again fails.
+//! Forwards dcrun's stdin to ranks. It is read only on demand, and buffered up to a limit so that a restarted attempt
+//! gets it from the start. Above the limit, input that all ranks have consumed is dropped, and an attempt that needs it
+//! again fails.
 //!
-//! Of a pipe, ranks are sent a copy; what they have not read stays in it, for the next reader after dcrun.
+//! From a pipe, ranks are sent a copy. Bytes that they do not read stay in the pipe for the next reader after dcrun.
 
 use dc_host::process::calls::copy_pipe;
 use dc_model::job::Source;
@@ -25,18 +25,18 @@ const AWAY_MS: u16 = 200;
 /// How much is removed from a pipe by one call.
 const DISCARD_BYTES_MAX: u64 = 64 << 10;
 
-/// Receives what was read; no bytes mean the end. Called from another thread.
+/// Called from the stdin thread with each read; empty at end of input.
 pub type Told = Arc<dyn Fn(io::Result<Vec<u8>>) + Send + Sync>;
 
-/// A rank that takes input.
+/// A rank that reads forwarded stdin.
 #[derive(Debug)]
 struct Taker {
     attempt: Attempt,
-    /// The position up to which it has taken or was sent input.
+    /// Stream offset up to which the rank has consumed or been sent input.
     at: u64,
-    /// How much more it takes now.
+    /// How many more bytes the rank accepts.
     room: u32,
-    /// Whether it was sent the end of the input.
+    /// Whether the rank was sent the end of input.
     ended: bool,
 }
 
@@ -47,12 +47,12 @@ enum Ended {
     Failed,
 }
 
-/// The input that was read so far.
+/// Buffers dcrun's stdin and forwards it to ranks.
 pub struct Input {
     source: Source,
     kept_bytes_max: u64,
     pieces: VecDeque<(u64, Vec<u8>)>,
-    /// Position of the first kept piece, and of the end of the last one.
+    /// Stream offsets of the start and the end of the buffered input.
     from: u64,
     to: u64,
     ended: Option<Ended>,
@@ -62,13 +62,13 @@ pub struct Input {
     told: Told,
     /// Whether the input stays in its pipe until a rank has read it.
     is_left: bool,
-    /// How far ranks have read, and how far the pipe was emptied.
+    /// Offsets up to which ranks have read, and up to which the pipe was drained.
     read: u64,
     emptied: u64,
 }
 
 impl Input {
-    /// `None` if no rank is sent any.
+    /// Returns `None` if stdin is not forwarded to any rank.
     #[must_use]
     pub fn new(source: &Source, kept_bytes_max: u64, told: Told) -> Option<Self> {
         matches!(source, Source::Relay { .. }).then(|| Self {
@@ -88,15 +88,14 @@ impl Input {
         })
     }
 
-    /// Leaves in a pipe what no rank reads. The starter must report how much its ranks have read when they
-    /// end.
+    /// Leaves unread bytes in a stdin pipe. The starter must report how much its ranks have read when they end.
     #[must_use]
     pub fn leaving_rest(self) -> Self {
         let kind = fstat(io::stdin()).map(|stat| SFlag::from_bits_truncate(stat.st_mode) & SFlag::S_IFMT);
         Self { is_left: kind == Ok(SFlag::S_IFIFO), ..self }
     }
 
-    /// Removes from the pipe what ranks have read of it.
+    /// Removes from the pipe the bytes that ranks have read.
     pub fn empty(&mut self) {
         if self.is_left {
             discard(self.read.saturating_sub(self.emptied));
@@ -110,7 +109,7 @@ impl Input {
         self.from > 0 && self.source.relays(subtask)
     }
 
-    /// The most bytes that are kept.
+    /// Limit on buffered input.
     #[must_use]
     pub fn kept_bytes_max(&self) -> u64 {
         self.kept_bytes_max
@@ -122,7 +121,7 @@ impl Input {
         self.takers.insert(subtask, Taker { attempt, at, room, ended: false });
     }
 
-    /// A rank has ended, or all have.
+    /// Forgets a rank that has ended; `None` forgets all ranks.
     pub fn on_ended(&mut self, subtask: Option<SubtaskId>) {
         crate::pty::restore();
         match subtask {
@@ -131,7 +130,7 @@ impl Input {
         }
     }
 
-    /// Something was read; no bytes mean the end.
+    /// Buffers the result of a read, where empty means end of input. Returns a message on error.
     pub fn on_read(&mut self, read: io::Result<Vec<u8>>) -> Option<String> {
         self.asked = false;
         match read {
@@ -149,8 +148,8 @@ impl Input {
         None
     }
 
-    /// Sends ranks the input that they take, until `send` reports a full queue; reads more when a rank has
-    /// taken everything. Gives whether the queue was full.
+    /// Sends input to waiting ranks until `send` reports a full queue, and reads more once a rank has consumed
+    /// everything. Returns whether the queue was full.
     pub fn serve(&mut self, mut send: impl FnMut(&ToStarter) -> bool) -> bool {
         let mut hungry = None;
         let mut goes = true;
@@ -180,7 +179,7 @@ impl Input {
                 }
                 let bytes = rest[..rest.len().min(taker.room as usize)].to_vec();
                 taker.at += bytes.len() as u64;
-                // The rank reports its room again when it has taken this.
+                // The rank reports its capacity again once it has consumed this.
                 taker.room = 0;
                 goes = send(&message(bytes, InputThen::More));
             }
@@ -211,7 +210,7 @@ impl Input {
     }
 
     fn ask(&mut self, room: u32) {
-        // All that was copied is read: it must leave the pipe before what follows can be copied.
+        // All copied bytes have been read. They must leave the pipe before the next ones can be copied.
         self.empty();
         if self.asks.is_none() {
             let (sender, asks) = channel();
@@ -230,7 +229,7 @@ impl Input {
     }
 }
 
-/// The reading thread: reads once for each request.
+/// The stdin thread: reads once for each request.
 fn read_all(asks: &Receiver<usize>, is_left: bool, told: &dyn Fn(io::Result<Vec<u8>>)) {
     // Otherwise reading a terminal in the background would stop all of dcrun.
     let _ = SigSet::from_iter([Signal::SIGTTIN]).thread_block();
@@ -269,13 +268,13 @@ fn discard(mut count: u64) {
     }
 }
 
-/// Copies what is in the pipe, and leaves it there; no bytes mean its end.
+/// Copies the pipe's content without consuming it. Returns no bytes at end of input.
 fn copy_once(room: usize) -> io::Result<Vec<u8>> {
     let stdin = io::stdin();
     let (from, to) = pipe2(OFlag::O_CLOEXEC)?;
     loop {
         let mut fds = [PollFd::new(stdin.as_fd(), PollFlags::POLLIN)];
-        // The copy tells whether there is anything.
+        // The copy below shows whether any data is ready.
         let _ = poll(&mut fds, PollTimeout::NONE);
         match copy_pipe(stdin.as_fd(), to.as_fd(), room) {
             Ok(count) => {
@@ -296,7 +295,7 @@ fn read_once(room: usize) -> io::Result<Vec<u8>> {
     let mut bytes = vec![0; room];
     loop {
         if is_terminal && tcgetpgrp(&stdin).is_ok_and(|group| group != getpgrp()) {
-            // What is typed now is for the terminal's foreground process.
+            // Typed input belongs to the terminal's foreground process.
             let _ = poll(&mut [], AWAY_MS);
             continue;
         }

@@ -1,4 +1,4 @@
-//! Keeps a connection to the dealer of each node that runs ranks of the job.
+//! Maintains a connection to the item dispatcher on each node that runs ranks of the job.
 
 use super::pump::Order;
 use dc_client::mailbox::Mailbox;
@@ -15,14 +15,15 @@ use std::time::{Duration, Instant};
 const CONNECT_NS: u64 = 10_000_000_000;
 /// A node without ranks keeps its items this long: a rank that was killed usually starts there again.
 const LINGER: Duration = Duration::from_secs(2);
-/// A node's starter may not be there yet when its launch is known.
+/// How long connecting may fail before the user is warned. The starter may not be listening yet when its launch is
+/// recorded.
 const TOLD_AFTER: Duration = Duration::from_secs(5);
 
 #[derive(Clone)]
 pub struct Site {
     pub node: u32,
     pub name: String,
-    /// `None`: this machine.
+    /// How to reach the node; `None` for this machine.
     pub way: Option<(NodeRow, Arc<dyn Reach>)>,
 }
 
@@ -35,14 +36,14 @@ enum State {
 struct Link {
     site: Site,
     state: State,
-    /// When it ends, if the node has no ranks any more.
+    /// When to close the connection, once the node has no ranks left.
     ends: Option<Instant>,
-    /// Since when its dealer is tried in vain; `None` once that has spoken.
+    /// Since when connecting has been failing; `None` once the node's dispatcher has replied.
     tried_since: Option<Instant>,
     is_told: bool,
 }
 
-/// A connection has ended, or was not made.
+/// A node connection that closed or could not be opened.
 pub struct Down {
     pub node: u32,
     pub news: Option<String>,
@@ -78,7 +79,7 @@ impl Links {
         Some(&link.site.name)
     }
 
-    /// Schedules the next try.
+    /// Schedules a reconnect, with backoff.
     pub fn on_failed(&mut self, node: u32, why: &str) -> Down {
         let Some(link) = self.links.get_mut(&node) else { return Down { node, news: None } };
         let (now, name) = (Instant::now(), &link.site.name);
@@ -94,7 +95,7 @@ impl Links {
         Down { node, news }
     }
 
-    /// Dials where that is due, and forgets nodes without ranks; returns those.
+    /// Starts due connection attempts. Drops and returns the nodes that have no ranks left.
     pub fn on_time(&mut self) -> Vec<Down> {
         let (now, mut down) = (Instant::now(), Vec::new());
         self.links.retain(|node, link| {
@@ -138,7 +139,7 @@ impl Links {
         received.err().map(|error| self.on_failed(node, &error.to_string()))
     }
 
-    /// Sends each node its bytes, and leaves them empty.
+    /// Sends and drains each node's buffer. Returns the connections that failed.
     pub fn send(&mut self, to_nodes: &mut BTreeMap<u32, Vec<u8>>) -> Vec<Down> {
         let mut failed = Vec::new();
         for (node, link) in &mut self.links {

@@ -10,13 +10,13 @@ use std::path::Path;
 
 struct Segment {
     file: ReadFile,
-    /// Where the second reading is.
+    /// File offset of the second pass.
     at: u64,
-    /// The offsets of records that it has passed before they were due, by their first items.
+    /// Offsets of records that the second pass skipped because they came early, keyed by first item.
     early: BTreeMap<u64, u64>,
 }
 
-/// The segments of earlier runs.
+/// The answer log segments of earlier runs.
 pub struct Log {
     pub dir: Dir,
     segments: Vec<Segment>,
@@ -24,9 +24,9 @@ pub struct Log {
     index: Index,
 }
 
-/// What the log has for an item.
+/// The result of looking up an item in the answer log.
 pub enum Found {
-    /// The record that begins with it, and its answers.
+    /// The record that starts with the item, and its answers.
     Record(Head, Vec<u8>),
     MissingUntil(Option<u64>),
 }
@@ -97,7 +97,7 @@ impl Log {
         Ok(self.index.count())
     }
 
-    /// Items must be asked for in rising order.
+    /// Looks up an item. Items must be looked up in ascending order.
     pub fn find(&mut self, item: u64) -> Result<Found, String> {
         let segment = match self.index.find(item) {
             Place::MissingUntil(until) => return Ok(Found::MissingUntil(until)),
@@ -109,13 +109,13 @@ impl Log {
         record.map(|(head, answers)| Found::Record(head, answers)).ok_or_else(changed)
     }
 
-    /// The segment of the job's run with this number.
+    /// Returns the writer for the segment of run number `run`.
     pub fn next_segment(&self, job: JobUuid, run: u32) -> Appender {
         Appender { dir: self.dir.clone(), job, number: self.last.saturating_add(1).max(run), file: None }
     }
 }
 
-/// This run's segment, which is made with its first record.
+/// Writes this run's segment, which is created with its first record.
 pub struct Appender {
     dir: Dir,
     job: JobUuid,

@@ -1,6 +1,6 @@
-//! `--items` in dcrun. The job is an ordinary one whose ranks keep workers (`dcd/src/starter/items/`); beside its loop a
-//! thread (`pump.rs`) moves items and answers between the user and the nodes. This file is the loop's side: it tells
-//! that thread where ranks run, and shows what it reports.
+//! `--items` in dcrun. The job is an ordinary one whose ranks run long-lived workers, and a thread (`pump.rs`) moves
+//! items and answers between the user and the nodes. This file connects that thread to the event loop: it passes on
+//! where ranks run, and shows the thread's reports.
 
 mod links;
 mod log;
@@ -30,26 +30,26 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-/// Further deaths of workers are only counted.
+/// Worker deaths beyond this number are counted but not printed.
 const DEATHS_SHOWN: u64 = 10;
 const CONTENT_CHARS_SHOWN: usize = 100;
 
-/// Messages of the pump.
+/// A message from the item pump to the event loop.
 #[derive(Debug)]
 pub enum Told {
     Hub(hub::Told),
     Say(String),
-    /// Nothing more is written. `is_whole`: every item has its answer, and all are written.
+    /// All output is finished. `is_complete`: every item was answered and every answer written.
     Settled {
         is_whole: bool,
     },
 }
 
-/// How far the pump is.
+/// The item pump's progress, shared with the event loop.
 #[derive(Clone, Copy, Default, Debug)]
 struct Standing {
     counts: Counts,
-    /// All items: an estimate while a file is being read, and 0 while a pipe is.
+    /// Total number of items: an estimate while a file is being read, and 0 while a pipe is.
     total: u64,
 }
 
@@ -57,19 +57,19 @@ pub struct Items {
     orders: Mailbox<Order>,
     standing: Arc<Mutex<Standing>>,
     format: Format,
-    /// The nodes that the pump was last told of, and the job's record at that time.
+    /// The nodes last sent to the pump, and the job's record number at that time.
     nodes: BTreeSet<u32>,
     seq: Option<u64>,
     is_stopped: bool,
     deaths_shown: u64,
-    /// Why this module has stopped the job, as a status.
+    /// The exit status, if an item failure stopped the job.
     status: Option<u8>,
-    /// [`Told::Settled`].
+    /// Set by [`ItemPumpEvent::Settled`].
     is_whole: Option<bool>,
 }
 
 impl Items {
-    /// Starts the pump, if the job has items. `directory`: the job's own.
+    /// Starts the pump, if the job has items. `directory` is the job's own directory.
     pub fn start(front: &Front, directory: Option<&Path>) -> io::Result<Option<Self>> {
         let Some(options) = &front.record.options.items else { return Ok(None) };
         let (orders, standing) = (Mailbox::new()?, Arc::default());
@@ -101,7 +101,7 @@ impl Items {
         }))
     }
 
-    /// The job has ended with this status.
+    /// Notifies the pump that the job ended with this status.
     pub fn close(&self, status: u8) {
         self.orders.push(Order::Close { has_succeeded: status == dc_model::exit::OK });
     }
@@ -166,13 +166,13 @@ impl Items {
     }
 }
 
-/// Whether the job in this directory has items: then its nodes need not see the directory.
+/// Whether the job in this directory is an `--items` job, whose nodes need not see the directory.
 pub fn are_in(directory: &Path) -> bool {
     let record = dc_spool::files::Dir::open(directory).ok().and_then(|dir| dc_spool::job::load(&dir).ok());
     record.is_some_and(|record| record.options.items.is_some())
 }
 
-/// What the log in a job's directory holds, as a line of its report.
+/// Summarizes the answer log in a job's directory as a report line.
 pub fn logged(directory: &Path) -> Option<String> {
     let mut log = log::Log::open(directory).ok()?;
     let record = dc_spool::job::load(&log.dir).ok()?;
@@ -191,7 +191,7 @@ pub fn end_orphan(connection: &mut Connection, id: u64, signals: &Signals) -> Re
     Ok(())
 }
 
-/// Tells the pump what has changed in the job.
+/// Sends the pump any change in the job's nodes or stop state.
 pub fn follow(backend: &mut impl Backend) {
     let reach = backend.reach();
     let Front { items: Some(items), job, stop_reason, .. } = backend.front() else { return };

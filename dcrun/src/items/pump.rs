@@ -1,4 +1,4 @@
-//! The thread around the hub (`items/src/hub.rs`): one loop over the input and the connections to the nodes.
+//! The item pump: a thread that drives the item dispatcher, polling the input and the connections to the nodes.
 
 use super::links::{Down, Links, Site};
 use super::log::Log;
@@ -35,7 +35,7 @@ pub enum Order {
     },
     Dialled(u32, Result<Box<Conn>, String>),
     Wake,
-    /// The writer has ended.
+    /// The answer writer thread has ended.
     Written(Result<End, Failure>),
 }
 
@@ -56,13 +56,13 @@ pub struct Pump {
     out: Actions,
     source: Source,
     links: Links,
-    /// `None` once it was told to end.
+    /// `None` once the writer was asked to finish.
     writer: Option<Sender<Work>>,
     written_bytes: Arc<AtomicUsize>,
     notices: Mailbox<Notice>,
     orders: Mailbox<Order>,
     standing: Arc<Mutex<Standing>>,
-    /// The loss of a node is no news any more.
+    /// Whether the run is ending, so that lost nodes are not reported.
     is_ending: bool,
     is_closed: bool,
     is_settled: bool,
@@ -138,11 +138,11 @@ impl Pump {
         self.step(Event::Stop);
     }
 
-    /// Deals what has come in, and passes on the results.
+    /// Dispatches new items and passes on the answers.
     fn turn(&mut self) {
         self.step(Event::Written(self.written_bytes.swap(0, Ordering::Relaxed)));
         self.links.on_time().into_iter().for_each(|down| self.on_down(down));
-        // Dealing makes room for input that is read already.
+        // Dispatching makes room for input that has already been read.
         while {
             self.take_input();
             let wanted_none = !self.hub.wants_input();
@@ -210,7 +210,7 @@ impl Pump {
         }
         let mut orders = Vec::new();
         self.orders.drain(&mut orders);
-        // A stop is known before the deaths that it causes, and the last answers before the end.
+        // Handle a stop before the worker deaths that it causes, and the last answers before the job's end.
         let (last, first): (Vec<_>, Vec<_>) =
             orders.into_iter().partition(|it| matches!(it, Order::Close { .. }));
         first.into_iter().for_each(|order| self.on_order(order));
@@ -239,7 +239,7 @@ impl Pump {
         match order {
             Order::Sites(sites) => self.links.on_sites(sites),
             Order::Stop => self.stop(),
-            // Its ranks may all have ended in an earlier run: then the log has the answers.
+            // All ranks may have ended in an earlier run; then the log has the answers.
             Order::Close { has_succeeded: true } => self.is_closed = true,
             Order::Close { has_succeeded: false } => {
                 self.is_closed = true;

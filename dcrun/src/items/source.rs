@@ -16,7 +16,7 @@ use std::path::Path;
 
 const READ_BYTES: usize = 64 << 10;
 
-/// A record of the log whose items are being read.
+/// A logged record whose items are being reread from the input, to verify their hash.
 struct Replay {
     head: Head,
     answers: Vec<u8>,
@@ -34,7 +34,7 @@ pub struct Source {
     input: Input,
     log: Option<Log>,
     replay: Option<Box<Replay>>,
-    /// A resume that is given no input must not pass for a job without items.
+    /// Whether empty input is an error: a resume that is given no input must not look like a job without items.
     needs_items: bool,
 }
 
@@ -80,14 +80,14 @@ impl Source {
         }
     }
 
-    /// An estimate of the number of all items; 0 if there is none.
+    /// Estimates the total number of items; 0 if unknown.
     pub fn total(&self) -> u64 {
         let all =
             u128::from(self.input.position()) * u128::from(self.len_bytes.unwrap_or(0).max(self.read_bytes));
         all.checked_div(self.read_bytes.into()).filter(|_| self.len_bytes.is_some()).unwrap_or(0) as u64
     }
 
-    /// What the hub is to be told next; `None` if more must be read.
+    /// Returns the next event for the dispatcher; `None` if more input must be read first.
     pub fn next(&mut self) -> Result<Option<Event<'static>>, String> {
         let position = self.input.position();
         let until = match (&self.replay, &mut self.log) {

@@ -16,11 +16,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-/// A crash of the machine loses the answers of at most this time; one of dcrun loses none that it has received.
+/// Sync interval of the answer log. A machine crash loses at most this much; a dcrun crash loses no received answer.
 const SYNC_AFTER: Duration = Duration::from_secs(1);
 
 pub enum Work {
-    /// `wakes`: the pump waits until this is written.
+    /// `wakes`: wake the pump, which is waiting for this write.
     Write {
         log: Vec<u8>,
         output: Vec<u8>,
@@ -40,7 +40,7 @@ pub enum End {
 #[derive(Debug)]
 pub enum Failure {
     Stdout(io::Error),
-    /// The console has reported it.
+    /// The console has already reported the error.
     Console,
     Other(String),
 }
@@ -51,7 +51,7 @@ fn other(error: impl ToString) -> Failure {
 
 enum Target {
     Stdout,
-    /// Standard output, where the console writes to the same place.
+    /// Stdout through the console, because the console writes to the same file or terminal.
     Console(Pass),
     Stream(PathBuf, File),
     File(NewFile),

@@ -1,4 +1,4 @@
-//! The end of a run on this machine: the starter's, and what becomes of the job's directory.
+//! Ends a local run: shuts down the starter, and keeps or removes the job's directory.
 
 use super::Local;
 use super::starter::Link;
@@ -16,7 +16,7 @@ use std::os::unix::ffi::OsStringExt;
 use std::time::Instant;
 
 impl Local {
-    /// Lets the starter end, and meanwhile keeps or removes the directory.
+    /// Asks the starter to exit, and meanwhile keeps or removes the job's directory.
     pub(super) fn on_job_ended(&mut self, status: u8) {
         (self.time_limit_ns, self.starter_dies_ns) = (None, None);
         self.link.iter_mut().for_each(Link::say_bye);
@@ -42,7 +42,7 @@ impl Local {
         Left { status, is_kept, advice }
     }
 
-    /// The job has ended: only messages about what must be cleaned up matter, and what -v asks for.
+    /// Handles a starter message after the job's end: only its cgroup, and notices under `-v`, still matter.
     fn on_late_message(&mut self, message: FromStarter) {
         match message {
             FromStarter::Grouped { dir } => {
@@ -56,7 +56,7 @@ impl Local {
         }
     }
 
-    /// Whether the directory is kept: not if the run failed by itself and left nothing for a resume to use.
+    /// Whether to keep the job's directory. It is not kept if the run failed by itself and left nothing to resume from.
     fn keeps(&self, status: u8) -> bool {
         if self.front.view.keep {
             return true;

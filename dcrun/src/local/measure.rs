@@ -6,7 +6,7 @@ use dc_spool::layout;
 use dcsched_core::job::Event;
 
 impl Local {
-    /// An attempt has ended; its end is told to the core next.
+    /// Queues the measurement of an ended attempt, ahead of its `Ended` event.
     pub(super) fn measure(
         &mut self,
         subtask: SubtaskId,
@@ -23,7 +23,7 @@ impl Local {
         self.events.push_back(Event::Measured { subtask, attempt, ran_ns, kept_ns, worked_ns });
     }
 
-    /// The starter is gone, and its ranks' run times are taken by dcrun's own clock.
+    /// Measures the ranks of a lost starter by dcrun's own clock.
     pub(super) fn measure_lost(&mut self) {
         let now_ns = self.front.now_ns();
         for running in self.job.all_running() {
@@ -35,8 +35,8 @@ impl Local {
         }
     }
 
-    /// How much of an attempt that has just ended its newest checkpoint keeps: all but the time since it was
-    /// written. Reads files, but only after something went wrong.
+    /// The part of an ended attempt's run time that its newest checkpoint preserves. Reads files, but is called only
+    /// after a failure or stop.
     fn kept_ns(&self, subtask: SubtaskId, attempt: Attempt, ran_ns: u64) -> u64 {
         let dir = self.dir.subdir(layout::CKPT).and_then(|dir| dir.subdir(layout::subtask_dir(subtask)));
         let Ok((dir, entries)) = dir.and_then(|dir| dir.list().map(|entries| (dir, entries))) else {

@@ -1,5 +1,5 @@
-//! The back end for this machine: passes events to the core and carries out its decisions, with a starter and a
-//! journal of its own. `on.rs` handles what comes in, `perform.rs` the decisions, `leave.rs` the end.
+//! The local back end: feeds events to the job's state machine and performs its actions, with its own starter and
+//! journal. `handlers.rs` handles input, `actions.rs` the actions, `shutdown.rs` the end.
 
 mod leave;
 mod measure;
@@ -34,11 +34,11 @@ use std::collections::{BTreeSet, VecDeque};
 use std::os::fd::AsFd;
 use std::time::Instant;
 
-/// Messages to the back end that wait for its next turn.
+/// A message queued for the local back end's next turn.
 #[derive(Debug)]
 enum Notice {
     Journal(journal::Told),
-    /// The report that a starter would have sent, of a launch that was not made.
+    /// A synthetic starter report for a launch that dcrun refused.
     Refused(Box<FromStarter>),
 }
 
@@ -52,11 +52,11 @@ struct Local {
     front: Front,
     job: Job,
     hello: Hello,
-    /// `None` once it is removed.
+    /// `None` once the directory is removed.
     spool: Option<Spool>,
     dir: Dir,
     named_spool: bool,
-    /// What launches the ranks of a gang.
+    /// The launcher for a gang's ranks.
     launcher: Option<GangLauncher>,
 
     events: VecDeque<Event>,
@@ -70,9 +70,9 @@ struct Local {
     /// When the job ended.
     closed: Option<Instant>,
 
-    /// `None` once it is closed.
+    /// `None` once the journal is closed.
     journal: Option<Journal>,
-    /// The journal has failed: nothing is accepted any more, the job ends when nothing runs.
+    /// Whether the journal has failed. Nothing more is accepted, and the job ends once nothing is running.
     journal_failed: bool,
     program: Program,
     slots: Slots,
@@ -85,16 +85,16 @@ struct Local {
 
     window: Window,
     time_limit_ns: Option<u64>,
-    /// When the starter is killed, because it did not kill its ranks when it was told to.
+    /// When to kill a starter that has not obeyed the order to kill its ranks.
     starter_dies_ns: Option<u64>,
-    /// When a job that is being stopped should have ended; a signal after that ends dcrun, whatever it waits for.
+    /// When a stopping job should have ended. A signal after that makes dcrun exit, whatever it is waiting for.
     stopped_by_ns: Option<u64>,
     rebound: BTreeSet<u32>,
     claimed: Claimed,
     telling: neighbours::Telling,
 }
 
-/// Runs a job on this machine; gives dcrun's exit status.
+/// Runs a job on this machine and returns dcrun's exit status.
 pub fn run(session: Session<'_>, ready: Ready) -> Result<u8, Error> {
     let Ready { prepared, job, home: Home { spool, writer }, crew, hello, named_spool, claimed } = ready;
     let (slots, launcher) = (Cores::here(job.spec()).slots(), prepared.inputs.launcher.clone());
@@ -165,7 +165,7 @@ pub fn run(session: Session<'_>, ready: Ready) -> Result<u8, Error> {
 
 impl Backend for Local {
     fn turn(&mut self) -> Option<Due> {
-        // The job begins before anything that has come for it.
+        // Start the job before handling any input for it.
         self.decide();
         self.on_all();
         self.settle();
@@ -235,7 +235,7 @@ impl Backend for Local {
 }
 
 impl Local {
-    /// Lets the core decide on all events, then sends what follows from that, in one write for each receiver.
+    /// Runs the state machine on all queued events, then flushes to the starter and the journal, in one write each.
     fn settle(&mut self) {
         self.decide();
         self.serve_input();
@@ -247,7 +247,7 @@ impl Local {
         }
     }
 
-    /// Lets the core decide on all events.
+    /// Runs the state machine on all queued events and performs its actions.
     fn decide(&mut self) {
         while let Some(event) = self.events.pop_front() {
             let now = self.front.now_ns();

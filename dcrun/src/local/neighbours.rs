@@ -1,11 +1,11 @@
-//! Other dcruns on this host: once ranks run, the user is told who else uses their CPUs.
+//! Warns the user, once ranks are running, about other dcruns on this host that use the same CPUs.
 
 use super::Local;
 use dc_host::claims::{Neighbour, overlapping};
 use dc_model::CpuSet;
 use nix::unistd::{Uid, User};
 
-/// Neighbours that are named; more are counted.
+/// At most this many neighbours are named; the rest are counted.
 const TOLD_MAX: usize = 3;
 
 /// Whether the neighbours were reported.
@@ -13,7 +13,7 @@ const TOLD_MAX: usize = 3;
 pub(super) enum Telling {
     #[default]
     NotYet,
-    /// Ranks run: report as soon as nothing more urgent is to be done.
+    /// Ranks are running: report as soon as nothing more urgent is pending.
     Due,
     Done,
 }
@@ -36,7 +36,7 @@ impl Local {
     }
 }
 
-/// One line for all of them.
+/// Formats one warning line for all neighbours that share CPUs with this job.
 fn line(shared: &[(&Neighbour, CpuSet)]) -> Option<String> {
     let cpus = shared.iter().fold(CpuSet::new(), |all, (_, cpus)| all.or(cpus));
     let cpus = match cpus.len() {

@@ -1,4 +1,4 @@
-//! Handles what comes in: the starter's messages, the journal's notices, deadlines.
+//! Handles the local back end's input: starter messages, journal events and deadlines.
 
 use super::starter::Closed;
 use super::{Local, Notice};
@@ -21,7 +21,7 @@ pub(super) const KILL_PATIENCE_NS: u64 = 3_000_000_000;
 const HOLD_PATIENCE_MS: u16 = 1000;
 
 impl Local {
-    /// Handles everything that has come in.
+    /// Handles all pending messages and deadlines.
     pub(super) fn on_all(&mut self) {
         let mut notices = std::mem::take(&mut self.notices);
         self.mailbox.drain(&mut notices);
@@ -116,7 +116,7 @@ impl Local {
                     progress_cells,
                     result,
                 });
-                // Decided at once, so that the starter's notices are printed with the result.
+                // Process at once, so that the starter's notices are printed with the result.
                 self.decide();
             }
             FromStarter::Rebound { subtask, rank, wanted, found } => {
@@ -139,7 +139,7 @@ impl Local {
             }
             FromStarter::Notice { .. } => self.front.on_report(0, &message),
             FromStarter::Refused { text } => self.front.say(text),
-            // The link unpacks numbered reports; the others occur only in a cluster.
+            // The starter connection unwraps numbered reports; the others occur only in a cluster.
             FromStarter::State(_)
             | FromStarter::Numbered { .. }
             | FromStarter::OutputFrom(_)
@@ -161,7 +161,7 @@ impl Local {
         }
     }
 
-    /// The starter is gone or sent invalid data: everything it ran has ended.
+    /// Cleans up after a starter that died or sent invalid data. All its attempts have ended.
     fn on_starter_lost(&mut self, closed: Closed) {
         let Some(link) = self.link.take() else { return };
         let pid = link.pid();
@@ -172,7 +172,7 @@ impl Local {
         if let Err(error) = dc_host::sweep::kill_descendants(&keep) {
             self.front.say(format!("not all processes of the job could be ended: {error}"));
         }
-        // It may have died before it reported its group.
+        // The starter may have died before reporting its cgroup.
         self.group = None;
         if let Err(error) = dc_host::sweep::kill_groups(self.front.record.uuid) {
             self.front.say(format!("not all processes of the job could be ended: {error}"));

@@ -1,4 +1,4 @@
-//! Carries out the core's decisions.
+//! Performs the actions of the job's state machine on this machine.
 
 use super::neighbours::Telling;
 use super::on::KILL_PATIENCE_NS;
@@ -10,7 +10,7 @@ use dcsched_core::job::order::launch;
 use dcsched_core::job::{Action, Event, Member};
 use std::os::fd::AsFd;
 
-/// How much input may be queued for the starter: decisions are queued behind it.
+/// Limit on stdin bytes queued for the starter, because commands queue behind them.
 const INPUT_UNSENT_BYTES_MAX: usize = 1 << 20;
 
 impl Local {
@@ -36,7 +36,7 @@ impl Local {
             }
             Action::Dismiss { subtask, attempt, .. } => self.send(&ToStarter::Dismiss { subtask, attempt }),
             Action::StartStarter => self.start_starter(),
-            // On one machine there is no other user for what is released.
+            // On one machine, no other job can use the released cores.
             Action::Released { .. } | Action::Interrupted { .. } | Action::TasksLost { .. } => {}
             Action::Merge => self.is_merge_due = true,
             Action::Finish { status } => self.finish = Some(status),
@@ -77,7 +77,7 @@ impl Local {
             && !self.front.view.keep
             && !self.front.view.web
         {
-            // The directory is removed next, and the journal with it: a sync would be for nothing.
+            // The directory and its journal are removed next, so skip the sync.
             self.records.clear();
             self.discards = true;
             self.events.push_back(Event::Durable { seq });
@@ -113,7 +113,7 @@ impl Local {
         true
     }
 
-    /// Sends ranks the input that they take, until the socket is full: it wakes the loop when it has room.
+    /// Sends stdin to waiting ranks until the socket is full. The event loop wakes when it is writable again.
     pub(super) fn serve_input(&mut self) {
         let (Some(input), Some(link)) = (&mut self.front.input, &mut self.link) else { return };
         loop {
@@ -128,7 +128,7 @@ impl Local {
         }
     }
 
-    /// A rank has ended, or all have: they take no more input.
+    /// Stops forwarding stdin to a rank that has ended; `None` means all ranks.
     pub(super) fn on_input_ended(&mut self, subtask: Option<SubtaskId>) {
         self.front.input.iter_mut().for_each(|input| input.on_ended(subtask));
     }
@@ -145,7 +145,7 @@ impl Local {
             Err(error) => {
                 self.front.say(format!("{error}; the job is stopped"));
                 self.events.push_back(Event::Stop { reason: StopReason::Error });
-                // What was launched meanwhile has reached no starter.
+                // Launches made in the meantime reached no starter.
                 self.events.push_back(Event::StarterLost);
             }
         }

@@ -1,4 +1,4 @@
-//! dcrun's side of the starter: messages out in one write and in by the batch, and the starter's death.
+//! dcrun's connection to its local starter: batched messages in both directions, and the starter's exit.
 
 use dc_host::process::calls::{End, signal_process};
 use dc_model::JobUuid;
@@ -17,7 +17,7 @@ const READ_BYTES: usize = 64 << 10;
 /// Reports are acknowledged in batches of this size, so that acknowledgements rarely wake the starter.
 const ACK_BATCH: u64 = 256;
 
-/// The starter's program, held open: another one can be started after dc was upgraded or removed.
+/// The starter's executable, held open so that a new starter can be spawned after dc was upgraded or removed.
 #[derive(Debug)]
 pub struct Program {
     path: PathBuf,
@@ -37,7 +37,7 @@ impl Program {
         let held = self.file.as_ref().and_then(|file| Some((file.as_raw_fd(), id(file.metadata().ok()?))));
         match held {
             Some((fd, held)) if std::fs::metadata(&self.path).map(id).ok() != Some(held) => {
-                // By this process's id: in the starter, low descriptor numbers are other files.
+                // Use this process's id rather than `self`: in the starter, low descriptor numbers are other files.
                 PathBuf::from(format!("/proc/{}/fd/{fd}", std::process::id()))
             }
             _ => self.path.clone(),
@@ -61,14 +61,14 @@ pub struct Link {
 
 #[derive(Debug)]
 pub enum Closed {
-    /// It has ended, or is ending.
+    /// The starter has exited, or is exiting.
     Ended,
-    /// It sent something that no starter sends.
+    /// The starter sent a message that cannot be decoded.
     Foreign(DecodeError),
 }
 
 impl Link {
-    /// Starts one, and gives its output's socket.
+    /// Spawns a starter. Returns the connection and the socket that carries its ranks' output.
     pub fn start(
         program: &Program,
         progress: BorrowedFd<'_>,
@@ -138,10 +138,10 @@ impl Link {
         !self.out.is_empty()
     }
 
-    /// Receives all messages that have come.
+    /// Receives all pending messages.
     ///
     /// # Errors
-    /// When nothing more will come; earlier messages are in `messages`.
+    /// If the connection is closed. Earlier messages are still in `messages`.
     pub fn receive(&mut self, messages: &mut Vec<FromStarter>) -> Result<(), Closed> {
         loop {
             let n = match self.starter.control.read(&mut self.buffer) {
@@ -170,7 +170,7 @@ impl Link {
         }
     }
 
-    /// Makes sure that the starter has ended; gives how it ended, where that can still be found out.
+    /// Kills and reaps the starter. Returns how it had ended, if that is still known.
     pub fn bury(self) -> Option<End> {
         let ended = self.starter.peek();
         let _ = self.starter.kill();
@@ -178,17 +178,17 @@ impl Link {
         ended
     }
 
-    /// Kills it; its ranks die with it.
+    /// Kills the starter, and with it its ranks.
     pub fn kill(&self) {
         let _ = self.starter.kill(); // Gone already: its socket tells.
     }
 
-    /// Continues the starter, if it was stopped.
+    /// Sends SIGCONT, in case the starter is suspended.
     pub fn wake(&self) {
         let _ = signal_process(self.starter.pid, Signal::SIGCONT as u8); // Gone already: its socket tells.
     }
 
-    /// Waits for the end it was asked for.
+    /// Waits for the starter to exit after `Bye`.
     pub fn wait(self) {
         let _ = self.starter.wait();
     }

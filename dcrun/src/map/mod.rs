@@ -63,7 +63,7 @@ fn is_blank(command: &OsStr) -> bool {
     command.as_bytes().trim_ascii().is_empty()
 }
 
-/// Turns the command line of a new job with `--map` into that of the job which does it; returns its work.
+/// Rewrites a `--map` command line into that of an ordinary job, and returns its work.
 pub fn expand(cli: &mut Cli) -> Result<Option<Work>, RequestError> {
     let MapOptions { map, combine, reduce, piece } = &cli.map_options;
     let Some(mapper) = map else {
@@ -107,7 +107,8 @@ pub fn expand(cli: &mut Cli) -> Result<Option<Work>, RequestError> {
     Ok(Some(Work::Pieces { files, piece_bytes }))
 }
 
-/// The variable that brings the stages to the nodes. It keeps them out of the command line that lists of jobs show.
+/// The environment variable that carries `stages.sh` to the nodes. It keeps the script out of the command line shown in
+/// job lists.
 pub fn variable(work: &Work) -> Option<(OsString, OsString)> {
     matches!(work, Work::Pieces { .. }).then(|| ("DC_MAP_SCRIPT".into(), STAGES.into()))
 }

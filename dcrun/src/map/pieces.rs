@@ -16,12 +16,12 @@ use std::path::{Path, PathBuf};
 const PIECES: u64 = 64;
 const PIECE_BYTES_MIN: u64 = 1 << 20;
 const PIECE_BYTES_MAX: u64 = 64 << 20;
-/// The endings that `read_piece` in stages.sh unpacks. Such a file is one piece.
+/// File extensions that `read_piece` in stages.sh decompresses. Such a file is one piece.
 const PACKED: [&str; 4] = [".gz", ".bz2", ".xz", ".zst"];
-/// The assumed ratio of compression, for the cost of such a piece.
+/// The assumed compression ratio, for the cost of a compressed piece.
 const PACKED_COST: u64 = 4;
 
-/// The subtasks, in the order of the input. A cell is a byte.
+/// Cuts the files into subtasks, in input order. One cell of cost is one byte.
 pub fn cut(
     files: &[PathBuf],
     piece_bytes: Option<u64>,

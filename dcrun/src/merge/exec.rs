@@ -1,8 +1,8 @@
-//! Merges by a command of the user's: /bin/sh runs it once every result is verified. The results come on its
-//! standard input, one after another, and it is told where each of them is.
+//! Merges through a user's command, which /bin/sh runs once every result is verified. The command reads the
+//! concatenated results on stdin, and is also given a list of their locations.
 //!
-//! It is a child of this process, killed when that dies, and carries the job's tag: what a dead dcrun left of it is
-//! swept before a resume runs it again. Its signals come from the run's loop, by the [`Leash`].
+//! The command is a child of dcrun and dies with it. It carries the job's tag, so a resume can kill leftovers before
+//! running it again. The event loop signals it through a [`MergeStopper`].
 
 use super::Failed;
 use crate::console::Pass;
@@ -25,20 +25,20 @@ use std::sync::{Arc, Mutex, PoisonError};
 /// The longest time between two checks of a running command, in ms; its end is noticed at once.
 const LOOK_MS: u16 = 60_000;
 
-/// What a command is started with, apart from the data about the results.
+/// The context in which a merge command starts, apart from the variables that describe the results.
 #[derive(Clone, Debug)]
 pub struct Surroundings {
     pub cwd: Vec<u8>,
     /// The job's environment, `NAME=value` each.
     pub env: Vec<Vec<u8>>,
     pub spool: Vec<u8>,
-    /// Its limits of open files, where they are not this process's.
+    /// The command's limits on open files, if they differ from this process's.
     pub files_max: Option<(u64, u64)>,
-    /// The way to dcrun's standard output.
+    /// Writer for dcrun's stdout.
     pub console: Pass,
 }
 
-/// The run loop's handle on a command that may be running.
+/// Lets the event loop signal a running merge command, and prevent further ones.
 #[derive(Clone, Debug, Default)]
 pub struct Leash(Arc<Mutex<State>>);
 
@@ -46,7 +46,7 @@ pub struct Leash(Arc<Mutex<State>>);
 enum State {
     #[default]
     Idle,
-    /// A process that is not reaped yet, and the leader of its group.
+    /// The command's process, which leads its group and is not yet reaped.
     Runs(Pid),
     Stopped(u8),
 }
@@ -56,7 +56,7 @@ impl Leash {
         with(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Sends a signal to the running command, and lets none start any more. Gives whether one was running.
+    /// Signals the running command, or else prevents any from starting. Returns whether one was running.
     pub fn stop(&self, signal: u8) -> bool {
         self.state(|state| match *state {
             State::Runs(pid) => {
@@ -70,13 +70,13 @@ impl Leash {
         })
     }
 
-    /// Whether nothing starts any more.
+    /// Whether further commands are prevented from starting.
     #[must_use]
     pub fn is_stopped(&self) -> bool {
         self.state(|state| matches!(state, State::Stopped(_)))
     }
 
-    /// The process of the command that runs.
+    /// The pid of the running command.
     #[must_use]
     pub fn pid(&self) -> Option<Pid> {
         self.state(|state| if let State::Runs(pid) = *state { Some(pid) } else { None })
@@ -112,10 +112,10 @@ pub fn by_shell(command: &OsStr) -> Vec<Vec<u8>> {
     vec![b"/bin/sh".to_vec(), b"-c".to_vec(), command.as_bytes().to_vec()]
 }
 
-/// Verifies the results, and runs a program on them; `words` begin with its path.
+/// Verifies the results and runs a program on them. `words` starts with the program's path.
 ///
 /// # Errors
-/// When a result is not right, the command cannot be run, or ends with a status of its own.
+/// If a result is invalid, or the command cannot be run or fails.
 pub fn run(
     mut words: Vec<Vec<u8>>,
     parts: &[Part],
@@ -172,7 +172,7 @@ pub fn run(
     let end = wait(pid, leash);
     match fed {
         Err(StreamError::Merge(error)) => return Err(Failed::merge(error)),
-        // A command need not read all of it.
+        // A command need not read all its input.
         Err(StreamError::Output(error)) if error.kind() != ErrorKind::BrokenPipe => {
             return Err(Failed::own("write to the command", &error));
         }

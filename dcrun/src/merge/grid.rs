@@ -1,4 +1,4 @@
-//! Merges onto the domain's grid, in the format that the target's kind says.
+//! Merges results onto the domain's grid, in the target's format.
 
 use super::{Failed, Merge, Merged, NPY, has_ending};
 use dc_gather::{Fill, Format, GridReport, NetCdf, Part};
@@ -49,14 +49,14 @@ fn own(why: impl std::fmt::Display) -> Failed {
     Failed::of_job(exit::DC_ERROR, why.to_string())
 }
 
-/// What surrounds the results in the file.
+/// Builds the NetCDF metadata that surrounds the results.
 fn netcdf(found: &DomainFile, names: Option<&str>) -> Result<NetCdf, Failed> {
     let (frame, source) =
         found.frame().map_err(|error| own(format!("{}: {error}", shown(&found.file.path))))?;
     Ok(NetCdf::new(frame, source, names.and_then(NetCdf::names).unwrap_or_default()))
 }
 
-/// What a reader of the file must know, and the file does not tell.
+/// Describes the layout or scale of a file whose format does not record it.
 fn note(format: Format, report: &GridReport) -> Option<String> {
     let GridReport { dtype, nx, ny, values_per_cell, scale, .. } = report;
     match (format, scale) {

@@ -1,4 +1,4 @@
-//! The merge: committed results into the files asked for, or to a command.
+//! Merges committed results into the requested files, or feeds them to a command.
 
 pub mod exec;
 mod grid;
@@ -18,30 +18,30 @@ use std::path::{Path, PathBuf};
 
 pub use sheet::sheet;
 
-/// All that a merge needs.
+/// The inputs of a merge.
 #[derive(Debug)]
 pub struct Merge {
     pub dir: Dir,
     pub job: dc_model::JobUuid,
     pub parts: Vec<Part>,
-    /// The rows of a table, if one is asked for: also those of subtasks without a result.
+    /// The table's rows, if a table is requested, including subtasks without a result.
     pub sheet: Option<Sheet>,
     pub targets: Vec<MergeTarget>,
     pub domain: Option<DomainFile>,
     /// How many subtasks, from the first, are blocks of that domain.
     pub blocks: usize,
     pub around: exec::Surroundings,
-    /// How a command is stopped.
+    /// Handle that stops a running merge command.
     pub leash: Leash,
-    /// Whether these are all parts of the job.
+    /// Whether `parts` covers the whole job.
     pub is_whole: bool,
 }
 
 #[derive(Debug)]
 pub enum MergeEnd {
-    /// With the subtasks whose results every merge would refuse.
+    /// The merge ran. Also lists the subtasks whose results no merge would accept.
     Ended(Result<Vec<Merged>, Failed>, Vec<SubtaskId>),
-    /// These results are lost with their nodes, for this reason: nothing is merged.
+    /// Nothing was merged, because these results were lost with their nodes; with the reason.
     Lost(Vec<SubtaskId>, String),
 }
 
@@ -54,7 +54,7 @@ impl From<Failed> for MergeEnd {
 /// The outcome for one target.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Merged {
-    /// The file is in place; with a note on how to read it.
+    /// The file is written; with a note on how to read it.
     File(PathBuf, Option<String>),
     /// The command has succeeded.
     Command(String),
@@ -65,7 +65,7 @@ pub enum Merged {
 pub struct Failed {
     pub status: u8,
     pub text: String,
-    /// The cause is this process's files, streams or host, so that another dcrun may succeed.
+    /// Whether the cause lies in this process's files, streams or host, so that another dcrun may succeed.
     pub is_local: bool,
 }
 
@@ -79,7 +79,7 @@ impl Failed {
         Self { status: exit::DC_ERROR, text, is_local: true }
     }
 
-    /// Results or target are not as they should be.
+    /// Converts an error about the results or the target.
     pub fn merge(error: MergeError) -> Self {
         let is_local = matches!(error, MergeError::Target(_) | MergeError::Memory { .. });
         Self { status: exit::DC_ERROR, text: error.to_string(), is_local }
@@ -106,7 +106,7 @@ pub fn parts(record: &JobRecord, entries: &[Entry]) -> Vec<Part> {
 }
 
 impl Merge {
-    /// Merges, and finds the results that every merge would refuse.
+    /// Runs the merge and, if it fails, finds the results that no merge would accept.
     pub fn judge(&self) -> MergeEnd {
         let result = self.run();
         let may_be_theirs = matches!(&result, Err(failed) if failed.status == exit::DC_ERROR);
@@ -123,10 +123,10 @@ impl Merge {
         )
     }
 
-    /// Merges into every target in turn, and gives those.
+    /// Merges into each target in turn and returns their outcomes.
     ///
     /// # Errors
-    /// One line; the target it is about is as it was before.
+    /// A one-line message. The failed target is unchanged.
     fn run(&self) -> Result<Vec<Merged>, Failed> {
         let results = Results::open(&self.dir, self.job).map_err(|e| Failed::merge(e.into()))?;
         self.targets.iter().map(|target| self.one(target, &results)).collect()
@@ -203,7 +203,7 @@ impl Merge {
         Ok(Merged::File(path.to_owned(), note))
     }
 
-    /// Writes all results once they are verified: what was written cannot be taken back.
+    /// Verifies all results before writing any, because a stream cannot be rolled back.
     fn stream(&self, path: &Path, to: &mut dyn Write, results: &Results) -> Result<(), Failed> {
         dc_gather::list(&self.parts, results).map_err(Failed::merge)?;
         dc_gather::stream(&self.parts, results, to).map(drop).map_err(|error| failed_stream(path, error))

@@ -1,5 +1,4 @@
-//! What a merged table has beside the results: each subtask's parameters, or its number and name, and how it
-//! ended.
+//! Builds a merged table's other columns: each subtask's parameters, or its number and name, and its outcome.
 
 use dc_gather::{Part, Row, Sheet};
 use dc_model::args;
@@ -8,7 +7,7 @@ use dc_model::{Args, Subtask, SubtaskId};
 use dcsched_core::job::Entry;
 use std::borrow::Cow;
 
-/// How the variable of a parameter begins.
+/// Prefix of the environment variables that hold parameters.
 const PARAMETER: &[u8] = b"DC_PARAM_";
 
 /// The rows of the job's table, in the order of its subtasks; `None` if it has no such merge.
@@ -20,7 +19,7 @@ pub fn sheet(record: &JobRecord, entries: &[Entry]) -> Option<Sheet> {
 
 fn of(subtasks: &Subtasks, entries: &[Entry]) -> Sheet {
     let parameters = parameters(subtasks);
-    // The memory alone tells no rows apart.
+    // A `mem` parameter alone does not identify a row.
     let has_number = parameters.iter().all(|name| name.eq_ignore_ascii_case(b"mem"));
     let has_name = has_number || subtasks.iter().any(|subtask| subtask.name.is_some());
     let number = has_number.then(|| b"subtask".to_vec());

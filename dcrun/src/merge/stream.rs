@@ -29,10 +29,10 @@ enum To<'a> {
     File(File),
 }
 
-/// Opens the stream that a path names; none, where it names a file, or nothing yet.
+/// Opens `path` if it names a stream. Returns `None` for a regular or missing file.
 ///
 /// # Errors
-/// When it cannot be opened, or the job is stopped before somebody reads it.
+/// If the stream cannot be opened, or the job is stopped before it has a reader.
 pub fn open<'a>(path: &Path, console: &'a Pass, leash: &'a Leash) -> io::Result<Option<Stream<'a>>> {
     let to = match own_stream::number(path) {
         Some(number @ (1 | 2)) => To::Console(console, number == 2),
@@ -78,7 +78,7 @@ impl Write for Stream<'_> {
             match nix::unistd::write(&*file, bytes) {
                 Err(Errno::EAGAIN) => {
                     let timeout = PollTimeout::try_from(LOOK).unwrap_or(PollTimeout::ZERO);
-                    // The next write tells whether the pipe is ready.
+                    // The next write shows whether the pipe is ready.
                     let _ = poll(&mut [PollFd::new(file.as_fd(), PollFlags::POLLOUT)], timeout);
                     check(self.leash)?;
                 }

@@ -6,18 +6,18 @@ use dc_link::private::door::{self, Ready};
 use std::os::unix::net::UnixStream;
 use std::sync::OnceLock;
 
-/// The daemons stay for as long as a process holds such a connection.
+/// The connection to the allocation's daemons, which stay as long as any process holds one.
 static ENTERED: OnceLock<(UnixStream, Ready)> = OnceLock::new();
 
-/// Whether this process stands for an allocation whose cores are not just those of this host.
+/// Whether this process represents a Slurm allocation with cores on other hosts.
 pub fn has_other_hosts() -> bool {
     slurm::nodes().is_some_and(|nodes| nodes > 1 || std::env::var_os("SLURMD_NODENAME").is_none())
 }
 
-/// The allocation's scheduler, which is started if necessary.
+/// Connects to the allocation's scheduler, starting it if necessary.
 ///
 /// # Errors
-/// Why its daemons do not start.
+/// If the allocation's daemons do not start.
 pub fn enter() -> Result<&'static Ready, String> {
     if let Some((_, ready)) = ENTERED.get() {
         return Ok(ready);

@@ -1,5 +1,5 @@
-//! The back end for a job at a scheduler: follows its decisions, and has its output and results brought from the
-//! nodes. `on.rs` handles what comes in, `results.rs` prepares the merge, `home.rs` keeps the job's files.
+//! The [`Backend`] for a cluster job: follows the scheduler's records, and fetches output and results from the nodes.
+//! `handlers.rs` handles updates, `results.rs` prepares the merge, `job_directory.rs` keeps the job's files.
 
 use super::descriptors;
 use super::home::Home;
@@ -27,10 +27,10 @@ use std::os::fd::AsFd;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// How often the scheduler is asked which nodes live, after the job's end.
+/// How often the scheduler is asked which nodes are alive, after the job's end.
 const ASK_NODES_NS: u64 = 1_000_000_000;
 
-/// Messages from other threads.
+/// A message from another thread to the cluster back end.
 pub enum Notice {
     Streams(output::Told),
     /// From the journal of the job's own directory.
@@ -42,7 +42,7 @@ pub enum Merging {
     No,
     Due,
     Under,
-    /// The scheduler is told.
+    /// The merge has ended, and this verdict was sent to the scheduler.
     Ended(Verdict),
 }
 
@@ -54,11 +54,11 @@ pub struct Parts {
     pub id: u64,
     /// Where results are copied to.
     pub results_dir: PathBuf,
-    /// Whether the user named that directory.
+    /// Whether the user named `results_dir`.
     pub named_spool: bool,
-    /// The job's own directory, where results are already.
+    /// The job's own directory, which already holds the results.
     pub home: Option<crate::setup::Home>,
-    /// How many of a rank's two streams come here.
+    /// How many of a rank's two output streams go to dcrun.
     pub streams: i8,
     /// Whether ranks may ask for standard input.
     pub has_input: bool,
@@ -76,40 +76,40 @@ pub struct Remote {
     mailbox: Mailbox<Notice>,
 
     pub(super) asked_at_ns: u64,
-    /// What the job waits for, as last reported.
+    /// The job's pending reason, as last printed.
     pub(super) waits: Option<String>,
-    /// Answers in a row by which the remaining nodes cannot run the job.
+    /// Consecutive scheduler replies showing that the remaining nodes cannot run the job.
     pub(super) stranded: u32,
     pub(super) has_checkpoints: bool,
-    /// Reports about attempts that are not running here, with their nodes: the launch's record may still come.
+    /// Reports, with their nodes, about attempts whose launch record has not arrived yet.
     pub(super) early: BTreeMap<(SubtaskId, Attempt), Vec<(u32, FromStarter)>>,
 
     pub(super) reach: Arc<dyn Reach>,
     pub(super) streams: Streams,
-    /// This process has missed launches, so every node is asked for output, also one that is listed later.
+    /// Whether every node is asked for output, including nodes listed later, because this process missed launches.
     pub(super) asks_nodes: bool,
     /// Whether ranks' output comes here at all.
     pub(super) has_output: bool,
-    /// The user was told that dcrun waits for output of the job, which has ended: Ctrl-C ends that.
+    /// Whether the user was told that dcrun is waiting for the ended job's output, and that Ctrl-C ends the wait.
     pub(super) has_told_waits: bool,
     pub(super) has_missed: bool,
     /// The original limits of open files, if dcrun has raised them.
     files_max: Option<(u64, u64)>,
-    /// The node of each rank that takes input.
+    /// The node of each rank that reads stdin.
     pub(super) takers: BTreeMap<SubtaskId, u32>,
 
     pub(super) merging: Merging,
     pub(super) nodes: NodeList,
-    /// Results were lost, and are or were computed again.
+    /// Whether lost results are being, or have been, computed again.
     pub(super) has_recomputed: bool,
-    /// What dcrun ends with, once that is known.
+    /// How dcrun will exit, once that is known.
     pub(super) finish: Option<Finish>,
     /// Whether the job has ended.
     is_closed: bool,
 }
 
 impl Remote {
-    /// Starts the threads.
+    /// Creates the back end and starts its threads.
     pub fn new(mut front: Front, parts: Parts) -> io::Result<Self> {
         let Parts { follower, target, reach, mailbox, id, results_dir, named_spool, home, .. } = parts;
         let Parts { streams, has_input, role, .. } = parts;
@@ -163,7 +163,7 @@ impl Remote {
         Ok(remote)
     }
 
-    /// This job, as it is named to the scheduler.
+    /// How requests to the scheduler identify this job.
     pub(super) fn which(&self) -> WhichJob {
         WhichJob::Uuid(self.front.record.uuid)
     }
@@ -192,7 +192,7 @@ impl Remote {
         }
     }
 
-    /// Sends ranks the input that they take.
+    /// Sends stdin to the ranks that are waiting for it.
     fn serve_input(&mut self) {
         let (Some(input), streams, takers) = (&mut self.front.input, &self.streams, &self.takers) else {
             return;
@@ -297,7 +297,7 @@ impl Backend for Remote {
         (self.is_closed, self.asked_at_ns) = (true, self.front.now_ns());
     }
 
-    /// Nodes are waited for as long as the scheduler says that they live.
+    /// Waits for the nodes' output as long as the scheduler reports them alive.
     fn drain(&mut self) -> Drain {
         let now_ns = self.front.now_ns();
         if now_ns >= self.asked_at_ns + ASK_NODES_NS && self.follower.is_connected() {
@@ -370,7 +370,7 @@ impl Driver for Remote {
         self.send_to_ranks(signal, false);
     }
 
-    /// The scheduler does that, also without a dcrun.
+    /// The scheduler sends the warning itself, even without a dcrun.
     fn warn_ranks(&mut self, _: Warning) {}
 
     fn request_checkpoints(&mut self) {

@@ -1,5 +1,6 @@
-//! Results by MPI: a job with a process on each node that has results copies them into dcrun's directory. The scheduler
-//! starts it at once, or refuses it. What is missing afterwards is fetched over dcrun's own connections.
+//! Gathers results by MPI: a helper job, with a process on each node that has results, copies them into dcrun's
+//! directory. The scheduler starts it at once or refuses it. Results still missing afterwards are fetched over dcrun's
+//! own connections.
 
 use crate::front::NotByMpi;
 use crate::setup::{Gatherer, timeout_of};
@@ -21,19 +22,19 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The slowest network that is assumed, in bytes a second.
+/// The slowest network speed assumed for the timeout, in bytes per second.
 const RATE_MIN: u64 = 10 << 20;
-/// How long a gather that is stopped is waited for.
+/// How long to wait for a stopped gather job to end.
 const ENDS_WITHIN: Duration = Duration::from_secs(5);
 const LOOK_AGAIN_MS: u8 = 100;
 /// dcgather's status if no node sees the directory, and if the transfer has stalled.
 const UNSEEN: u8 = 3;
 const STALLED: u8 = 4;
 
-/// The gather of one job.
+/// The MPI gather for one job.
 pub struct ByMpi<'a> {
     pub job: &'a JobRecord,
-    /// The job's number at the scheduler.
+    /// The job id at the scheduler.
     pub id: u64,
     pub target: &'a Arc<Target>,
     pub nodes: &'a NodeList,
@@ -52,7 +53,7 @@ impl Interrupt for ByMpi<'_> {
 }
 
 impl ByMpi<'_> {
-    /// Copies these results into the directory. After a success all have the journal's checksum.
+    /// Copies these results into the directory. On success, all match the journal's checksums.
     pub fn bring(&self, gatherer: Gatherer, results: &[Located]) -> Result<(), NotByMpi> {
         let (list, log) = (self.directory.join("wanted"), self.directory.join(format!("{TMP_PREFIX}gather")));
         let mut wanted = String::new();
@@ -65,7 +66,7 @@ impl ByMpi<'_> {
             Err(error) => Err(format!("{}: {error}", list.display()).into()),
         };
         let said = complaint(&std::fs::read(&log).unwrap_or_default());
-        // They go with the directory otherwise.
+        // If this fails, the files are removed with the directory.
         let _ = [list, log].map(std::fs::remove_file);
         match ran? {
             exit::OK => self.check_present(results),
@@ -90,7 +91,7 @@ impl ByMpi<'_> {
         }
     }
 
-    /// Gives the status of the gather's job.
+    /// Runs the gather job and returns its exit status.
     fn run(&self, gatherer: Gatherer, results: &[Located], log: &Path) -> Result<u8, NotByMpi> {
         let timeout = timeout_of(std::env::var_os("DC_MPI_TIMEOUT").as_deref())?;
         let bytes: u64 = results.iter().map(|one| one.meta.len).sum();

@@ -1,9 +1,9 @@
-//! Descriptors for connections to nodes: one for each node, of which there may be more than a shell's usual limit allows.
+//! Budgets file descriptors for node connections. One is needed per node, which may exceed a shell's usual limit.
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
-/// Raises the soft limit of open files to the hard one. Gives the previous limits: processes started for the
-/// user get them back, because programs that use select(2) rely on small numbers.
+/// Raises the soft limit on open files to the hard limit, and returns the previous limits. The user's processes get
+/// those back, because select(2) needs small descriptor numbers.
 pub fn raise() -> Option<(u64, u64)> {
     let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE).ok()?;
     setrlimit(Resource::RLIMIT_NOFILE, hard, hard).ok().filter(|()| soft < hard).map(|()| (soft, hard))

@@ -1,5 +1,5 @@
-//! The files of a cluster's job on this host. A job that can go on without its scheduler (`--continue`) has a directory
-//! of its own, whose journal is written here from the scheduler's decisions.
+//! A cluster job's files on this host. A job that can be resumed without its scheduler (`--continue`) has its own
+//! directory, whose journal mirrors the scheduler's records.
 
 use super::backend::{Notice, Remote};
 use crate::journal::{Journal, Told};
@@ -15,11 +15,11 @@ use dc_spool::spool::Spool;
 use dcsched_core::job::{JobPhase, Phase};
 use std::io;
 
-/// The last line of a job whose work goes with the daemons of a host file or an allocation.
+/// Final message for a job whose work is lost when the daemons of a host file or an allocation exit.
 const NOT_KEPT: &str = "the job cannot be resumed: its checkpoints and results are not kept; start it with --continue DIR, \
                         on a file system that all nodes share, to keep them";
 
-/// The line at the start of such a job, if the user has named its directory.
+/// Warning at the start of a non-resumable job for which the user gave `--spool`.
 pub fn spool_warning(directory: &std::path::Path) -> String {
     let directory = quoted(directory);
     format!(
@@ -36,9 +36,9 @@ impl From<Told> for Notice {
 
 pub struct Home {
     spool: Spool,
-    /// `None` once it has failed or misses a decision.
+    /// `None` once the journal has failed or missed a record.
     journal: Option<Journal>,
-    /// Decisions that were in the journal before this run.
+    /// Number of records in the journal before this run.
     before_seq: u64,
 }
 
@@ -52,7 +52,7 @@ impl Home {
         self.spool.dir()
     }
 
-    /// Writes the scheduler's decision number `seq`.
+    /// Writes the scheduler's record number `seq`.
     pub fn append(&self, seq: u64, record: &Record) {
         if let Some(journal) = &self.journal {
             journal.append(&mut vec![(self.before_seq + seq, record.clone())], false);
@@ -67,7 +67,7 @@ impl Remote {
         }
     }
 
-    /// Writes no more decisions: the next run computes again what ends from here on.
+    /// Stops journaling. The next run recomputes subtasks that finish after this.
     pub(super) fn stop_journal(&mut self, why: &str) {
         let journal = self.home.as_mut().and_then(|home| home.journal.take());
         if let Some(journal) = journal {
@@ -79,7 +79,7 @@ impl Remote {
         }
     }
 
-    /// Keeps or removes the job's files. `status`: dcrun's; `None` if it abandons the job.
+    /// Keeps or removes the job's files. `status` is dcrun's exit status, or `None` if dcrun abandons the job.
     pub(super) fn leave_files(&mut self, status: Option<u8>) -> Left {
         let (has_failed, keep) = (status != Some(exit::OK), self.front.view.keep);
         let mut advice = format!("resume with: {}", self.resume_command());
@@ -121,7 +121,7 @@ impl Remote {
         }
     }
 
-    /// Whether the scheduler has something of the job to go on from.
+    /// Whether the scheduler holds results or checkpoints to resume from.
     fn has_left_work(&self) -> bool {
         let state = self.front.job.durable();
         let has_work = self.has_checkpoints
@@ -129,7 +129,7 @@ impl Remote {
         has_work && state.phase != JobPhase::Ended(exit::OK) && !self.front.record.is_short()
     }
 
-    /// Whether the job has left work that its user would miss. Most jobs without any are no more than commands.
+    /// Whether the job has left work that its user would miss. Most other jobs are plain commands.
     fn has_work_to_resume(&self) -> bool {
         self.has_left_work()
             && (self.has_checkpoints || self.named_spool || self.front.record.has_work_to_keep())

@@ -2,35 +2,35 @@
 
 use std::collections::BTreeMap;
 
-/// The most hosts of a file: each takes a process and three threads here while the job runs.
+/// Limit on hosts in a file: each needs a local process and three threads while the job runs.
 pub const HOSTS_MAX: usize = 4096;
-/// The longest file that is read.
+/// Size limit of a host file.
 pub const BYTES_MAX: u64 = 4 << 20;
 const NAME_BYTES_MAX: usize = 64;
 const SLOTS_MAX: u32 = 1 << 20;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Host {
-    /// As the agent takes it: `n1` or `ada@n1`.
+    /// The name passed to the remote shell: `n1` or `ada@n1`.
     pub name: String,
     /// Cores that may be used there; `None`: all.
     pub slots: Option<u32>,
-    /// The number of lines with a host before its first one, by which `pbsdsh -n` names it.
+    /// The number of host lines before this host's first one, which is its index for `pbsdsh -n`.
     pub index: usize,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Hostfile {
-    /// In the file's order, each once.
+    /// The distinct hosts, in file order.
     pub hosts: Vec<Host>,
-    /// Words that were ignored, each once, with the line where it stood first.
+    /// Ignored keywords, each with the line of its first occurrence.
     pub ignored: BTreeMap<String, usize>,
 }
 
 /// Reads a host file.
 ///
 /// # Errors
-/// The number of the line, and what is wrong with it.
+/// A message with the line number and the problem.
 pub fn parse(text: &str) -> Result<Hostfile, String> {
     let mut file = Hostfile::default();
     let mut places: BTreeMap<String, usize> = BTreeMap::new();
@@ -86,13 +86,13 @@ fn slots_of(text: &str) -> Result<u32, String> {
     slots.ok_or_else(|| format!("{}: slots must be a number, 1 or more", shown(text)))
 }
 
-/// The begin of a word, in quotation marks: it may be a whole file of another kind.
+/// Quotes the start of a word, which may be very long if the file is not a host file.
 fn shown(word: &str) -> String {
     const SHOWN_MAX: usize = 40;
     format!("{:?}", word.chars().take(SHOWN_MAX).collect::<String>())
 }
 
-/// A name goes to the agent as a word of its command line; without the user it is the node's name in the cluster.
+/// Validates a host name. It becomes an argument of the remote shell and, without the user, the node's name.
 fn check_name(name: &str) -> Result<(), String> {
     let is_good = |part: &str| {
         part.len() <= NAME_BYTES_MAX

@@ -1,6 +1,6 @@
-//! A run over several hosts that have no scheduler: those of `--hostfile`, or those of a PBS job. `dcsched private`
-//! starts a scheduler for this dcrun alone and a node on each host. They end with this process, however it
-//! ends: it holds the write end of their standard input.
+//! Runs a job on hosts that have no scheduler: those of `--hostfile` or of a PBS job. `dcsched private` starts a
+//! scheduler for this dcrun alone, and a node on each host. These daemons exit whenever dcrun does, because dcrun holds
+//! the write end of their stdin.
 
 use super::hostfile::{self, BYTES_MAX, Hostfile};
 use super::pbs;
@@ -17,12 +17,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 
-/// What runs a command on another host, called as `AGENT HOST COMMAND...`.
+/// The default remote shell, called as `AGENT HOST COMMAND...`.
 const AGENT: &str = "ssh -o BatchMode=yes -x -T";
-/// Those of PBS, which run a command on a host of the job.
+/// PBS's remote shells, which run a command on a host of the job.
 const PBS_AGENTS: [&str; 2] = ["pbs_tmrsh", "pbsdsh"];
 
-/// Two hosts that cannot connect to each other.
+/// Describes two hosts that cannot connect to each other, if there are any.
 static GAP: OnceLock<String> = OnceLock::new();
 /// The cores of a PBS job of several hosts.
 static PBS_CORES: OnceLock<u32> = OnceLock::new();
@@ -31,9 +31,9 @@ static PBS_CORES: OnceLock<u32> = OnceLock::new();
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Hosts {
     pub file: PathBuf,
-    /// The agent, where it is not that of `DC_AGENT`.
+    /// The remote shell given with `--agent`, which overrides `DC_AGENT`.
     pub agent: Option<String>,
-    /// How many hosts must be there; 0: all.
+    /// The minimum number of hosts that must start; 0 means all.
     pub min: u32,
 }
 
@@ -54,7 +54,7 @@ pub fn start(hosts: &Hosts, job: Option<&NewJob>, at: &Surroundings) -> Result<S
     launch(&file, agent, min, &needs(job, at)).map_err(|why| format!("the job cannot start: {why}"))
 }
 
-/// As [`start`], on the hosts of a PBS job; `None` outside of one, or where it has one host.
+/// Like [`start_from_hostfile`], on the hosts of a PBS job. Returns `None` outside PBS, or with a single host.
 pub fn start_in_pbs(job: Option<&NewJob>, at: &Surroundings) -> Result<Option<String>, String> {
     let Some(path) = pbs::node_file(at) else { return Ok(None) };
     let failed = |why| {
@@ -88,7 +88,8 @@ fn cores_of(file: &Hostfile) -> u32 {
     file.hosts.iter().fold(0, |sum, host| sum.saturating_add(host.slots.unwrap_or(1)))
 }
 
-/// The job's directory and kernel, as far as they exist here: other mistakes are reported where the job is set up.
+/// The working directory and kernel that each host must have, if they exist here. Missing ones are reported when the
+/// job is prepared.
 fn needs(job: Option<&NewJob>, at: &Surroundings) -> Vec<PathBuf> {
     let Some(job) = job else { return Vec::new() };
     let directory = job.chdir.as_ref().map_or_else(|| at.cwd.clone(), |dir| at.cwd.join(dir));
@@ -139,12 +140,12 @@ fn launch(file: &Hostfile, agent: &str, min: usize, needs: &[PathBuf]) -> Result
         let slots = host.slots.unwrap_or(u32::MAX).to_string();
         command.args([&host.name, &slots, &host.index.to_string()]);
     }
-    // A group of its own: Ctrl-C is dcrun's.
+    // A separate process group, so that Ctrl-C reaches only dcrun.
     command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().map_err(|error| format!("cannot run {}: {error}", program.display()))?;
-    // Its standard input is held until this process ends.
+    // The child's stdin stays open until this process ends.
     let (life, out, err) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
-    // Both outputs are closed when the nodes are there. Until then a signal ends dcrun, and so the daemons.
+    // The child closes both outputs once the nodes are up. Until then a signal ends dcrun, and so the daemons.
     let answer = signals::let_end(|| {
         let lines = err.into_iter().flat_map(|err| BufReader::new(err).lines().map_while(Result::ok));
         lines.for_each(|line| words::say(&line));

@@ -1,4 +1,4 @@
-//! Names the cores that a batch job has asked for with each task, and that ranks of one core leave idle.
+//! Warns when a Slurm or PBS job reserved several cores per task, but single-core ranks leave them idle.
 
 use super::{allocation, hosts, pbs};
 use crate::request::NewJob;
@@ -6,7 +6,7 @@ use crate::setup::Surroundings;
 use crate::slurm;
 use dc_model::CpuSet;
 
-/// The line for a job that is about to run in the batch job's own cores.
+/// Returns the idle-cores warning for a job about to run in the batch job's own cores, if it applies.
 pub fn line(job: &NewJob, at: &Surroundings) -> Option<String> {
     let (cores, each, asked_by) = of_slurm(at).or_else(|| {
         pbs::node_file(at)?;
@@ -20,7 +20,7 @@ pub fn line(job: &NewJob, at: &Surroundings) -> Option<String> {
     })
 }
 
-/// The allocation's cores, and those of a task.
+/// The Slurm allocation's cores, the cores per task, and the option that requested them.
 fn of_slurm(at: &Surroundings) -> Option<(u32, u32, &'static str)> {
     let number = |name| at.var(name)?.to_str()?.parse::<u32>().ok();
     let cpus_each = slurm::nodes().and(number("SLURM_CPUS_PER_TASK"))?;

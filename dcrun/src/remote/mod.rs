@@ -1,5 +1,5 @@
-//! A job on a cluster: submitted to the scheduler, and followed from here. The scheduler decides, the nodes run; this
-//! process keeps a copy of the job's durable state, shows it by the same code as a job of its own, and merges.
+//! The cluster back end: submits a job to the scheduler and follows it. This process keeps a replica of the job's
+//! durable state, reports it with the same code as a local job, and merges the results.
 
 mod allocation;
 mod backend;
@@ -49,7 +49,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A scheduler that has answered, and the nodes that a job may get there.
+/// A connection to the scheduler, and the nodes that a job may get there.
 struct Scheduler {
     target: Target,
     connection: Connection,
@@ -57,7 +57,7 @@ struct Scheduler {
 }
 
 impl Scheduler {
-    /// With its current nodes, possibly none.
+    /// Connects and fetches the current nodes, which may be none.
     fn dial(target: Target, session: &Session<'_>) -> Result<Self, ClusterError> {
         let nodes = |connection: &mut Connection| connection.nodes(&session.signals);
         let (connection, nodes) =
@@ -65,7 +65,7 @@ impl Scheduler {
         Ok(Self { target, connection, nodes })
     }
 
-    /// Asks until there is an answer, on a new connection if necessary.
+    /// Retries a request until it is answered, reconnecting if necessary.
     fn ask<T>(
         self,
         patience: Duration,
@@ -78,7 +78,7 @@ impl Scheduler {
         Ok((Self { target, connection, nodes }, answer))
     }
 
-    /// Has this user's key recorded, if the nodes need it.
+    /// Enrols this user's key, if the nodes need it.
     fn enrolled(mut self) -> Result<Self, ClusterError> {
         enrol_for(&self.nodes, &mut self.connection, &self.target)?;
         Ok(self)
@@ -88,7 +88,7 @@ impl Scheduler {
 /// Follows a job that another dcrun has submitted.
 ///
 /// # Errors
-/// When there is no such job, or it cannot be followed.
+/// If there is no such job, or it cannot be followed.
 pub fn attach(mut session: Session<'_>, target: Target, job: WhichJob) -> Result<u8, Error> {
     let scheduler = Scheduler::dial(target, &session)?.enrolled()?;
     let own_allocation = scheduler.target.allocation;
@@ -129,7 +129,7 @@ pub fn attach(mut session: Session<'_>, target: Target, job: WhichJob) -> Result
     follow(session, scheduler, (job, attached), None, role)
 }
 
-/// The files that a job's output goes to, if it comes to no dcrun: one line for people.
+/// A message that names the job's output files, if its output does not go to a dcrun.
 fn output_files(record: &JobRecord, id: u64) -> Option<String> {
     let name = |to: &Option<OutputTo>| match to {
         Some(OutputTo::File(pattern)) => Pattern::parse(pattern).ok().map(|pattern| pattern.of_job(id)),
@@ -145,7 +145,8 @@ fn output_files(record: &JobRecord, id: u64) -> Option<String> {
         .then(|| format!("its ranks write into {names} in {}, on their nodes", cwd.escape_debug()))
 }
 
-/// `spool`: the directory that the user has named. Only an owner has the job's input.
+/// Follows a submitted job until it ends. `spool`: the directory that the user named. Only an owner has the job's
+/// stdin.
 fn follow(
     session: Session<'_>,
     scheduler: Scheduler,

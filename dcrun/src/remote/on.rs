@@ -1,4 +1,4 @@
-//! Handles the news of a followed job.
+//! Handles the scheduler's updates about a followed job.
 
 use super::backend::{Merging, Remote};
 use crate::run::Finish;
@@ -12,17 +12,17 @@ use dc_model::{GiveUp, Outcome, Record, exit};
 use dcsched_core::job::Most;
 
 const S: u64 = 1_000_000_000;
-/// After this time without a launch, the user is told what the job waits for.
+/// After this time without a launch, dcrun prints the job's pending reason.
 const WAITS_NS: u64 = S;
-/// How often the scheduler is asked for the job's state: that is a sign of life, too.
+/// How often the scheduler is asked for the job's state. The request also serves as a heartbeat.
 const ASK_NS: u64 = 10 * S;
-/// Above this number of subtasks, the progress of each is not asked for.
+/// Per-subtask progress is requested for at most this many subtasks.
 const ASKED_SUBTASKS_MAX: u32 = 4096;
 
 impl Remote {
     pub(super) fn on_update(&mut self, update: Update) {
         match update {
-            // After a contradiction no record fits any more.
+            // After a contradiction, no further record can be applied.
             Update::Record(..) if matches!(self.finish, Some(Finish::Abandoned(..))) => {}
             Update::Record(seq, record) => {
                 if self.on_record(record).is_none() {
@@ -35,7 +35,7 @@ impl Remote {
             Update::Merge => match &self.merging {
                 Merging::No => self.merging = Merging::Due,
                 Merging::Due | Merging::Under => {}
-                // The scheduler was told, and that message was lost.
+                // The verdict was sent already, but the message was lost.
                 Merging::Ended(verdict) => self.send_verdict(verdict.clone()),
             },
             Update::Ended(status) => drop(self.finish.get_or_insert(Finish::Job(status))),
@@ -77,7 +77,8 @@ impl Remote {
         self.finish.get_or_insert(Finish::Abandoned(text, exit::DC_ERROR));
     }
 
-    /// The scheduler no longer keeps the decisions that this process lacks: its state replaces them.
+    /// Replaces the replica with the scheduler's state, because the scheduler has dropped the records that this process
+    /// missed.
     fn on_state(&mut self, seq: u64, state: &[u8]) {
         let front = &mut self.front;
         let Ok(before) = front.job.take_state(state, seq) else {
@@ -87,12 +88,12 @@ impl Remote {
         front.account.take_state(front.job.durable());
         self.stop_journal("the scheduler could not be reached for too long");
         self.streams.skipped(&before, &self.front.job);
-        // The state does not name the nodes of all attempts that have begun and ended meanwhile.
+        // The state does not name the nodes of attempts that started and ended in the meantime.
         self.asks_nodes = self.has_output;
         self.ask_nodes(self.front.job.nodes());
     }
 
-    /// Any node may keep output that no command has fetched.
+    /// Asks each live node for output that no command has fetched, if this process missed launches.
     pub(super) fn ask_nodes<'a>(&self, nodes: impl Iterator<Item = &'a NodeRow>) {
         if self.asks_nodes {
             let alive = nodes.filter(|row| row.state != NodeState::Lost);
@@ -104,7 +105,7 @@ impl Remote {
         self.front.job.is_any_running()
     }
 
-    /// The job's state, as in the scheduler's lists.
+    /// Handles the job's row from the scheduler's job list: prints a changed pending reason.
     fn on_row(&mut self, row: &JobRow) {
         self.stop_if_stranded(row);
         if JobState::of(row) != JobState::Waiting || row.reason.is_empty() || self.runs_something() {
@@ -117,7 +118,7 @@ impl Remote {
         }
     }
 
-    /// Applies a decision; `None` if it does not fit the job's state.
+    /// Applies a record; `None` if it contradicts the job's state.
     fn on_record(&mut self, mut record: Record) -> Option<()> {
         if let Record::Node { usable, predicted_ns, .. } = &mut record {
             // Earlier runs of the kernel are known here, and not at the scheduler.
@@ -145,7 +146,7 @@ impl Remote {
         Some(())
     }
 
-    /// Tells the thread of the streams what an end means for the attempt's output.
+    /// Tells the output thread whether to expect more output from an attempt that has ended.
     fn expect_output(&self, record: &Record, ended: Option<Ended>) {
         let Some(Ended { lane, .. }) = ended else { return };
         match record {
@@ -154,12 +155,12 @@ impl Remote {
                 self.streams.void(lane);
             }
             Record::Done { .. } | Record::AttemptFailed { .. } => self.streams.ended(lane),
-            // Stopped: it may never have run.
+            // A stopped attempt may never have run.
             _ => {}
         }
     }
 
-    /// Handles a starter's report, in its place among the decisions.
+    /// Handles a starter's report, in order with the records.
     fn on_report(&mut self, node: u32, report: &FromStarter) {
         if let FromStarter::Rebound { subtask, rank, wanted, found } = report {
             let host = self.front.job.host(node);
@@ -168,7 +169,7 @@ impl Remote {
                  binds itself; --bind none leaves it alone"
             ));
         }
-        // A step's successful tasks are given up with one that has failed, but their output is owed all the same.
+        // A step's successful tasks are abandoned along with a failed one, but their output is still expected.
         if let (FromStarter::Ended { subtask, outcome, .. }, Some(_)) = (report, &self.front.view.step)
             && let Some((lane, _)) = self.front.job.running(*subtask)
         {
@@ -185,7 +186,7 @@ impl Remote {
         self.front.on_report(node, report);
     }
 
-    /// Asks the scheduler what the job waits for while nothing runs, and later how far subtasks are.
+    /// Polls the scheduler: for the pending reason while nothing runs, and otherwise for subtask progress.
     pub(super) fn ask_how_it_stands(&mut self) {
         let (now_ns, runs) = (self.front.now_ns(), self.runs_something());
         if now_ns < self.asked_at_ns + if runs { ASK_NS } else { WAITS_NS } || !self.follower.is_connected() {

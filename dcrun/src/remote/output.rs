@@ -1,11 +1,11 @@
-//! Messages of the thread of the streams: ranks that want input, and missing output.
+//! Handles events of the output thread: ranks that request stdin, and missing output.
 
 use super::backend::Remote;
 use crate::show::amount::counted;
 use dc_client::output::{Missing, Told};
 use dc_model::wire::{InputThen, ToStarter};
 
-/// For this many nodes the reason is given; of others only the name.
+/// The reason is printed for at most this many nodes; the others are only named.
 const REASONS_MAX: usize = 4;
 
 impl Remote {

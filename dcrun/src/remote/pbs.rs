@@ -8,8 +8,8 @@ fn number(at: &Surroundings, name: &str) -> Option<u32> {
     at.var(name)?.to_str()?.parse().ok().filter(|number| *number > 0)
 }
 
-/// The path of the job's node file, if this process stands for the whole job. The batch script is task 1; what
-/// pbsdsh or an MPI has started keeps to its host.
+/// The path of the PBS node file, if this process represents the whole job. The batch script is task 1; a process
+/// started by pbsdsh or MPI stays on its host.
 pub fn node_file(at: &Surroundings) -> Option<&std::path::Path> {
     let is_task =
         ["PBS_TASKNUM", "OMPI_COMM_WORLD_SIZE", "PMI_SIZE"].iter().any(|name| number(at, name) > Some(1));
@@ -29,7 +29,7 @@ pub fn forget_threads(mut at: Surroundings) -> Surroundings {
     at
 }
 
-/// The node file names a host once for each rank; makes its slots the job's cores there.
+/// Sets each host's slots to the job's cores there. The node file lists a host once per rank.
 pub fn count_cores(file: &mut Hostfile, at: &Surroundings) {
     // NCPUS is the threads of a rank where the job names them, and else all cores of a chunk: only PBS knows which.
     let is_unclear = threads(at) > 1 && file.hosts.iter().any(|host| host.slots > Some(1));
@@ -46,7 +46,7 @@ pub fn count_cores(file: &mut Hostfile, at: &Surroundings) {
 
 fn status(at: &Surroundings) -> Option<String> {
     let ask = Command::new("qstat").arg("-f").arg(at.var("PBS_JOBID")?).stdin(Stdio::null()).output();
-    // Long values go on in lines that begin with a tab.
+    // Long values continue on lines that start with a tab.
     Some(String::from_utf8_lossy(&ask.ok()?.stdout).replace("\n\t", ""))
 }
 

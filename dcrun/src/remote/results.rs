@@ -1,4 +1,4 @@
-//! Brings results from their nodes into a directory of dcrun's own, where they are merged as on one machine.
+//! Fetches results from their nodes into a local directory, where they are merged as for a local job.
 
 use super::backend::Remote;
 use super::by_mpi::ByMpi;
@@ -60,7 +60,7 @@ impl Remote {
     }
 }
 
-/// These results, before any has come.
+/// Summarizes the results to fetch, before the transfer.
 fn sizes(results: &[Located]) -> Gathered {
     Gathered {
         results: results.len() as u64,
@@ -74,7 +74,7 @@ fn failed(text: String) -> MergeEnd {
     Failed::local(text).into()
 }
 
-/// A new directory, or the one that this job has on this host already.
+/// Creates the results directory, or reuses the one that this job already has on this host.
 fn directory(path: &Path, record: &JobRecord) -> Result<Spool, String> {
     Spool::make_parents(path).map_err(|error| error.to_string())?;
     match Spool::create(path, record) {

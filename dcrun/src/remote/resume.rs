@@ -1,5 +1,5 @@
-//! The next run of a job that has ended: from what the scheduler keeps (`--resume JOB`), or from a directory that all
-//! nodes see.
+//! Resumes an ended cluster job, from the scheduler's saved state (`--resume JOB`) or from a directory that all nodes
+//! see.
 
 use super::Scheduler;
 use super::submit::deliver;
@@ -47,7 +47,7 @@ pub fn resume_job(
     if detach && !attached.wants.detached {
         return refused(exit::DC_ERROR, "gives its output to dcrun: resume it without --detach");
     }
-    // The end of the old run is on its way on this connection.
+    // This connection would next deliver the end of the old run, so open a new one.
     connection.close();
     let scheduler = Scheduler::with_nodes(target, &session)?;
     record.options.node.resumed_job = Some(id);
@@ -57,7 +57,7 @@ pub fn resume_job(
     deliver(session, scheduler, job, (detach, &Waits::default()), None)
 }
 
-/// Takes from the earlier run what the command line does not say. A reservation is not taken: it may be over.
+/// Inherits from the earlier run what the command line omits, except the reservation, which may be over.
 fn inherit(view: &mut crate::request::View, before: &Wants) {
     let (old, mut policy) = (before.policy(), view.policy.as_deref().cloned().unwrap_or_default());
     if view.ticket == Ticket::default() {
@@ -76,7 +76,7 @@ fn inherit(view: &mut crate::request::View, before: &Wants) {
 }
 
 /// # Errors
-/// When it cannot be resumed, is not taken, or cannot be followed.
+/// If the job cannot be resumed, is rejected, or cannot be followed.
 pub fn resume_directory(
     mut session: Session<'_>,
     target: Target,

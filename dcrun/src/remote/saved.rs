@@ -1,4 +1,4 @@
-//! Estimates the core time that placement by cost saves, for the books (docs/books.md).
+//! Estimates the core time that placement by cost saves, for accounting.
 
 use crate::setup::Offer;
 use crate::setup::cluster::ClusterJob;
@@ -6,7 +6,7 @@ use dc_model::cluster::NodeRow;
 use dc_model::{Block, Domain};
 use dcsched_core::cost::makespan;
 
-/// The estimate for a job that gets all the cores it may use of these nodes.
+/// Estimates the savings, in thousandths of the work, if the job gets all the cores it may use on these nodes.
 pub fn of(job: &ClusterJob, nodes: &[NodeRow]) -> u32 {
     let made = &job.prepared;
     let Some(offer) = Offer::of(nodes, &job.wants).ok().filter(|_| made.has_costs) else { return 0 };
@@ -20,8 +20,8 @@ pub fn of(job: &ClusterJob, nodes: &[NodeRow]) -> u32 {
     )
 }
 
-/// Compares these subtasks, longest first, with the usual way without dc: a domain in equally many blocks of
-/// equal area, a list in its own order. Gives the difference in held core time, in thousandths of the work.
+/// Compares these subtasks, longest first, with the usual way without dc: a domain in as many blocks of equal area, or
+/// a list in its own order. Returns the difference in held core time, in thousandths of the work.
 fn permille(mut cells: Vec<u64>, domain: Option<&Domain>, slots: u32) -> u32 {
     let slots = slots.min(cells.len() as u32);
     let plain = match domain {

@@ -12,10 +12,10 @@ use dcsched_core::job::{JobSpec, gang_spread};
 
 /// Answers of the scheduler in a row, a second apart, that must show the job stranded.
 const ANSWERS: u32 = 3;
-/// The scheduler's reasons that are about nodes, and not about a time, a hold or another job, have one of these.
+/// Words that mark a pending reason as being about nodes, rather than a time, a hold or another job.
 const OF_NODES: [&str; 4] = ["cores", "node", "memory", "resources"];
 
-/// The line for a job that the loss of a node would strand: its checkpoints would end with the private cluster.
+/// Warns if losing one node would strand the job, whose checkpoints would then end with the private cluster.
 pub fn warning(record: &JobRecord, spec: &JobSpec, nodes: &[NodeRow]) -> Option<String> {
     let cores =
         || nodes.iter().filter(|node| node.state != NodeState::Lost).map(|node| u64::from(node.cores));

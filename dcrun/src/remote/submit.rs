@@ -1,4 +1,4 @@
-//! Submits a job, and follows it unless the user wants to leave.
+//! Submits a job, and follows it unless it is detached.
 
 use super::{Scheduler, follow, output_files, saved};
 use crate::error::Error;
@@ -29,7 +29,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 const TOLD_AFTER: Duration = Duration::from_secs(2);
 
 impl Scheduler {
-    /// Dials; in a cluster that has just begun, waits for the first node.
+    /// Connects to the scheduler. In a cluster that has just started, waits for the first node.
     pub(super) fn with_nodes(target: Target, session: &Session<'_>) -> Result<Self, ClusterError> {
         let (mut scheduler, began, mut is_told) = (Self::dial(target, session)?, Instant::now(), false);
         while scheduler.nodes.is_empty() {
@@ -50,7 +50,7 @@ impl Scheduler {
     }
 }
 
-/// The nodes that a job with these wants is laid out for.
+/// Fetches the nodes that a job with this request is planned for.
 fn nodes_for(
     connection: &mut Connection,
     is_in_allocation: bool,
@@ -66,10 +66,10 @@ fn nodes_for(
     }
 }
 
-/// What a scheduler's nodes offer a job now, for its plan.
+/// Asks the scheduler what its nodes currently offer a job, for `--plan`.
 ///
 /// # Errors
-/// When it cannot be asked, or has no nodes for the job.
+/// If the scheduler is unreachable, or has no nodes for the job.
 pub fn offer(target: &Target, wants: &NodeWants, view: &View) -> Result<Offer, Error> {
     let mut connection = Connection::dial(target)?;
     let nodes = nodes_for(&mut connection, target.allocation.is_some(), (wants, view), &())?;
@@ -83,7 +83,7 @@ pub fn offer(target: &Target, wants: &NodeWants, view: &View) -> Result<Offer, E
 /// Submits a new job. `spool`: the directory that the user has named.
 ///
 /// # Errors
-/// When it is not taken, or cannot be followed.
+/// If the job is rejected, or cannot be followed.
 pub fn submit(session: Session<'_>, target: Target, job: &NewJob, spool: Option<&Path>) -> Result<u8, Error> {
     if session.view.continues && job.nodes.detach {
         return Err(RequestError::ContinueDetached.into());
@@ -130,7 +130,7 @@ pub fn submit_step(
     Ok(deliver(session, scheduler, job, (false, &Waits::default()), None)?)
 }
 
-/// Submits a job that is made.
+/// Submits a prepared job, then follows it or detaches.
 pub(super) fn deliver(
     session: Session<'_>,
     scheduler: Scheduler,
@@ -172,7 +172,7 @@ fn of_piped_domain(job: &ClusterJob) -> Option<Spool> {
     Spool::resume(path.parent()?).ok().filter(|found| found.job.uuid == record.uuid).map(|found| found.spool)
 }
 
-/// Gives the nodes the job's files, and the scheduler the job, which is followed unless it is detached.
+/// Broadcasts the job's files to the nodes and submits the job. Attaches to it unless it is detached.
 fn send(
     session: &Session<'_>,
     mut scheduler: Scheduler,

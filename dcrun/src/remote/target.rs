@@ -1,5 +1,5 @@
-//! Which scheduler is used: that of the command line, else of `DC_SCHED`, else of dc.toml. Without any of
-//! them, or inside of a rank, the job runs on this machine; in an allocation of several hosts, on all of them.
+//! Chooses the scheduler: from the command line, else `DC_SCHED`, else dc.toml. With none of them, or inside a rank,
+//! the job runs on this machine; in an allocation of several hosts, on all of them.
 
 use super::{allocation, hosts, idle};
 use crate::request::{NewJob, Sched, Verbosity, View};
@@ -15,7 +15,7 @@ pub fn find(sched: &Sched, at: &Surroundings) -> Result<Option<Target>, ClusterE
     find_with(None, sched, at)
 }
 
-/// As [`find`], for a new job: checks what hosts need for it, and names the cores that it leaves idle.
+/// Like [`find_scheduler`], for a new job: checks that the hosts have its files, and warns of idle cores.
 pub fn find_for_job(
     job: &NewJob,
     sched: &Sched,
@@ -38,8 +38,8 @@ pub fn socket_of_allocation() -> Result<Option<String>, String> {
     Ok(ready.map(|ready| ready.socket.to_string_lossy().into_owned()))
 }
 
-/// A scheduler of this user's jobs alone: this side's key for it is kept beside its socket, because the user's own
-/// files name the scheduler of a lasting cluster.
+/// Marks a scheduler as private to this user. The client key is kept beside its socket, because the user's own key
+/// files belong to the permanent cluster.
 pub fn private(target: Target, socket: &Path) -> Target {
     let (key, peers) = (socket.with_file_name("client/key"), socket.with_file_name("client/peers"));
     Target { key, peers, key_of_job: None, is_private: true, ..target }

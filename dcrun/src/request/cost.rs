@@ -1,4 +1,4 @@
-//! What is asked of a split besides its number of blocks, and of measured cost.
+//! Validates the split options other than the block count, and the options for measured cost.
 
 use super::{RequestError, digits};
 use crate::cli::Cli;
@@ -8,13 +8,13 @@ use std::path::{Path, PathBuf};
 pub struct Cutting {
     /// Whether blocks are cut by measured times.
     pub is_learned: bool,
-    /// The most cells of a block's rectangle.
+    /// Limit on the cells in a block's rectangle.
     pub area_max: Option<u64>,
     /// The file that a plan draws the blocks into.
     pub picture: Option<PathBuf>,
 }
 
-/// Takes `learned` out of the value of `--split`, and leaves what follows it.
+/// Parses the split options. Strips `learned` from the value of `--split` and leaves the rest.
 pub(super) fn cutting(cli: &mut Cli) -> Result<Cutting, RequestError> {
     let rest = cli.split.as_deref().and_then(|given| match given.strip_prefix("learned")? {
         "" => Some(None),

@@ -1,4 +1,4 @@
-//! What can be wrong with a command line beyond its grammar: one line each, with what to do about it.
+//! Errors in a syntactically valid command line. Each message is one line and says what to do.
 
 use dc_model::domain::SelectionError;
 use std::path::PathBuf;
@@ -26,7 +26,7 @@ pub enum RequestError {
          kernel, `:` is its argument"
     )]
     NoProgram,
-    /// An option after `:` that is no program's own.
+    /// An option after `:` that applies to the whole job, not to one program.
     #[error(
         "{option} holds for the whole job, not for one program: give it before the first; after `:` there are -n, -c and --domain"
     )]
@@ -37,59 +37,57 @@ pub enum RequestError {
     WithParts { option: &'static str },
     #[error("-n 0 asks for no ranks at all; give 1 or more")]
     ZeroRanks,
-    /// `-n` with a range that is none.
+    /// `-n` with an invalid range.
     #[error("-n {}: not a range of ranks, the fewest first, as in 32-64", given.escape_debug())]
     RankRange { given: String },
     #[error("-c 0 asks for subtasks without a core; give 1 or more")]
     ZeroCores,
     #[error("--split 0 asks for no blocks at all; give 1 or more, or auto")]
     ZeroBlocks,
-    /// `--split WxH` in another form.
+    /// A malformed `--split WxH`.
     #[error("--split {}: tiles are WxH, columns and rows, each from 1 to {}", given.escape_debug(), dc_model::domain::SIDE_MAX)]
     NotTiles { given: String },
     /// `--domain mask:` without a file.
     #[error("--domain {prefix} names no file; give {prefix}FILE")]
     NoDomainFile { prefix: &'static str },
-    /// What follows the name of the domain's file.
+    /// An invalid variable or condition after the domain's file name.
     #[error("--domain {}: {why}", dc_spool::files::shown(given))]
     Selection { given: PathBuf, why: SelectionError },
     /// A value that is not a number in the valid range.
     #[error("{option} {}: not a whole number from 1 to {max}", given.escape_debug())]
     NotCount { option: &'static str, given: String, max: u32 },
-    /// `--restarts` that is no number.
+    /// `--restarts` is not a number.
     #[error("--restarts {}: not a whole number from 0 to {max}", given.escape_debug())]
     NotRestarts { given: String, max: u32 },
-    /// `--bind` in no known form.
+    /// An invalid `--bind`.
     #[error("--bind {}: {why}", given.escape_debug())]
     Bind {
         given: String,
-        /// What is wrong with it, and what is right.
+        /// The problem, and the valid forms.
         why: String,
     },
-    /// `-m` in no known form.
+    /// An invalid `-m`.
     #[error("-m {}: {why}", given.escape_debug())]
     Distribution {
         given: String,
-        /// What is wrong with it, and what is right.
+        /// The problem, and the valid forms.
         why: String,
     },
-    /// An amount of memory in no known form.
+    /// An invalid amount of memory.
     #[error("{option} {}: {why}", given.escape_debug())]
     Memory {
         option: &'static str,
         given: String,
-        /// What is wrong with it.
         why: String,
     },
-    /// A time in no known form.
+    /// An invalid time.
     #[error("{option} {}: {why}", given.escape_debug())]
     Time {
         option: &'static str,
         given: String,
-        /// What is wrong with it.
         why: String,
     },
-    /// `--mpi` in no known form.
+    /// An invalid `--mpi`.
     #[error("--mpi {}: give auto, native, exec, exec:openmpi, exec:mpich, none or list", given.escape_debug())]
     Mpi { given: String },
     #[error("--gather {}: give auto, direct or mpi", given.escape_debug())]
@@ -122,38 +120,37 @@ pub enum RequestError {
     /// Two merges into one file.
     #[error("--merge is given twice with the file {}", dc_spool::files::shown(file))]
     MergeTwice { file: std::path::PathBuf },
-    /// A grid without a domain to take its shape from.
+    /// A grid merge without `--domain`, which defines the grid's shape.
     #[error("--merge grid: needs --domain, whose shape the grid has")]
     GridWithoutDomain,
-    /// A fill value that nothing would use.
+    /// `--fill` without a grid merge.
     #[error("--fill is for --merge grid: only; leave it out")]
     FillWithoutGrid,
-    /// A fill value that is no number.
+    /// `--fill` is not a number.
     #[error("--fill {}: not a number", given.escape_debug())]
     Fill { given: String },
-    /// A name that cannot be used.
+    /// An invalid job name.
     #[error(
         "-J {}: a job's name is 1 to {} of A-Z a-z 0-9 . _ -, the first neither '.' nor '-'",
         given.escape_debug(), dc_lists::NAME_BYTES_MAX
     )]
     Name { given: String },
-    /// A file name's pattern that cannot be read.
+    /// An invalid file name pattern.
     #[error("{option} {}: {why}", given.escape_debug())]
     Pattern {
         option: &'static str,
         given: String,
-        /// What is wrong with it.
         why: dc_model::pattern::PatternError,
     },
     /// `-i` with the number of a rank that does not exist.
     #[error("-i {}: there is no such rank; for a file of that name give ./{}", given.escape_debug(), given.escape_debug())]
     InputRank { given: String },
-    /// Standard output as the result, and in a file.
+    /// `--result stdout` together with `-o`.
     #[error(
         "--result stdout and -o exclude each other: standard output goes to one place; -e takes standard error"
     )]
     ResultIsNoFile,
-    /// Bytes onto a grid of numbers.
+    /// `--result stdout`, which yields bytes, together with a grid merge, which needs numbers.
     #[error("--result stdout gives bytes, and --merge grid: needs numbers; give --merge concat:FILE")]
     ResultIsNoGrid,
     /// An option that cannot be changed at a resume.
@@ -165,7 +162,7 @@ pub enum RequestError {
     ResumeOnHosts { id: u64 },
     #[error("--resume takes no kernel: the job goes on with the one it was started with")]
     KernelWithResume,
-    /// A plan of a run that has begun.
+    /// `--plan` together with `--resume`.
     #[error("--plan and --resume exclude each other; dcspool ls shows where a job stands")]
     PlanWithResume,
     /// An option that has no effect on a plan.
@@ -180,21 +177,21 @@ pub enum RequestError {
     )]
     RestartOn {
         given: String,
-        /// What is wrong in it.
+        /// The unknown word.
         word: String,
     },
-    /// `-K` with something else than 0 or 1.
+    /// `-K` with a value other than 0 or 1.
     #[error("-K{}: give -K1 (the others are stopped, which is the default) or -K0 (they go on)", given.escape_debug())]
     Kill { given: String },
-    /// `-K 1`, which srun does not take for `-K1` either.
+    /// `-K 1` with a space, which srun does not read as `-K1` either.
     #[error("-K {word}: write -K{word} without a space, or {word} is taken as the kernel")]
     KillApart {
-        /// What looks like the value.
+        /// The argument that looks like the value of `-K`.
         word: String,
     },
     #[error("-K1 excludes --keep-going and --partial")]
     KillAndKeepGoing,
-    /// `--signal` in no known form.
+    /// An invalid `--signal`.
     #[error(
         "--signal {}: give [B:]SIG[@SECONDS], as in USR1@60: a signal's name or number from 1 to {}, and 0 to {} seconds",
         given.escape_debug(), super::failure::SIGNAL_MAX, super::failure::WARNING_S_MAX
@@ -208,10 +205,10 @@ pub enum RequestError {
         "--signal is due {seconds} s before the time limit, but the limit is too short for that: give a longer -t, or fewer seconds, as in USR1@5"
     )]
     SignalBeforeStart { seconds: u64 },
-    /// `DC_EXIT_ERROR` that is no status.
+    /// `DC_EXIT_ERROR` is not an exit status.
     #[error("DC_EXIT_ERROR={}: not a number from 1 to 255", given.escape_debug())]
     ExitError { given: String },
-    /// `-N` in no known form.
+    /// An invalid `-N`.
     #[error("-N {}: give a number of nodes, or at least and at most, as in 2-4; ranks a node are --ntasks-per-node", given.escape_debug())]
     Nodes { given: String },
     /// An invalid list of hosts, or of other jobs.
@@ -219,12 +216,11 @@ pub enum RequestError {
     Hosts {
         option: &'static str,
         given: String,
-        /// What is wrong with it.
         why: String,
     },
     #[error("-x {}: -x leaves nodes out, as in srun; ranks get the whole environment, set the variable before dcrun", given.escape_debug())]
     ExportForExclude { given: String },
-    /// A job that is neither a number nor a uuid.
+    /// `--attach` with neither a job id nor a uuid.
     #[error("--attach {}: give a job's number, as dcqueue shows it, or its uuid", given.escape_debug())]
     WhichJob { given: String },
     #[error(
@@ -246,7 +242,7 @@ pub enum RequestError {
         "--ntasks-per-node {per_node}: {ranks} ranks (-n) do not fit on one node; leave one of the two out"
     )]
     PerNode {
-        /// The most ranks on a node.
+        /// The value of `--ntasks-per-node`.
         per_node: u32,
         ranks: u32,
     },
@@ -256,13 +252,13 @@ pub enum RequestError {
     Columns { given: String },
     #[error("{option} does not work with --items: {why}")]
     NotWithItems { option: &'static str, why: &'static str },
-    /// A program beside a list of commands.
+    /// A kernel together with `--commands`.
     #[error("--commands takes no KERNEL: each line of the list is a command of its own")]
     KernelWithCommands,
     /// An option that has no effect on a report or a list of jobs.
     #[error("{option} has no meaning with {what}, which runs nothing; give --json, -q or -v only")]
     MeaninglessWithReport { option: &'static str, what: &'static str },
-    /// `DC_GRACE` that is no number.
+    /// `DC_GRACE` is not a number.
     #[error("DC_GRACE={}: not a number of seconds from 0 to {}", given.escape_debug(), super::GRACE_S_MAX)]
     Grace { given: String },
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 /// Default time between the warning and the time limit, as in Slurm.
 const WARNING_BEFORE: Duration = Duration::from_secs(60);
-/// The longest such time, in seconds; as in Slurm.
+/// Upper limit for the time between the warning and the time limit, in seconds, as in Slurm.
 pub const WARNING_S_MAX: u64 = 65_535;
 pub const SIGNAL_MAX: u8 = 64;
 
@@ -19,7 +19,7 @@ pub fn restart_on(given: Option<&str>) -> Result<RestartOn, RequestError> {
         .map_err(|word| RequestError::RestartOn { given: given.to_owned(), word: word.clone() })
 }
 
-/// The values of `--retry-mem` and `--retry-time`.
+/// Parses `--retry-mem` and `--retry-time`.
 pub fn growth(cli: &Cli) -> Result<Growth, RequestError> {
     let factor = |option, given: &Option<String>, default| {
         let Some(given) = given.clone() else { return Ok(default) };
@@ -30,14 +30,14 @@ pub fn growth(cli: &Cli) -> Result<Growth, RequestError> {
         mem_permille: factor("--retry-mem", &cli.retry_mem, Growth::default().mem_permille)?,
         time_permille: factor("--retry-time", &cli.retry_time, Growth::default().time_permille)?,
     };
-    // A list may have the amounts.
+    // A subtask list may give the memory amounts.
     if growth.of_memory() && cli.mem.is_none() && cli.mem_per_cpu.is_none() && cli.subtasks.is_none() {
         return Err(RequestError::RetryWithoutMemory);
     }
     Ok(growth)
 }
 
-/// Whether the others go on after a final failure: `--keep-going`, `--partial`, or `-K0` as srun has it.
+/// Whether other subtasks continue after one fails permanently: `--keep-going`, `--partial`, or srun's `-K0`.
 pub fn keep_going(cli: &Cli) -> Result<bool, RequestError> {
     let keep_going = cli.keep_going || cli.partial;
     let given = cli.kill_on_bad_exit.as_ref();
@@ -55,7 +55,7 @@ pub fn keep_going(cli: &Cli) -> Result<bool, RequestError> {
     }
 }
 
-/// The value of `--signal`: `[B:]SIG[@SECONDS]`.
+/// Parses `--signal`: `[B:]SIG[@SECONDS]`.
 pub fn warning(given: &str) -> Result<Warning, RequestError> {
     let bad = || RequestError::Signal { given: given.to_owned() };
     let (leaders_only, rest) = match given.strip_prefix("B:") {

@@ -3,7 +3,7 @@
 use super::RequestError;
 use crate::cli::Cli;
 
-/// Refuses options about how to run a job: a report is about the past.
+/// Rejects options about running a job, which have no meaning for `--report` or `--list`.
 pub(super) fn check_report(cli: &Cli, what: &'static str) -> Result<(), RequestError> {
     let others = [
         ("--list", cli.list && cli.report.is_some()),
@@ -43,7 +43,7 @@ pub(super) fn check_resume(cli: &Cli) -> Result<(), RequestError> {
     }
 }
 
-/// Options that need a dcrun which runs the job, and whether they were given.
+/// Options valid only while dcrun runs the job, each with whether it is set.
 fn of_a_run(cli: &Cli) -> impl Iterator<Item = (&'static str, bool)> {
     [
         ("KERNEL", !cli.kernel.is_empty()),
@@ -63,7 +63,7 @@ fn of_a_run(cli: &Cli) -> impl Iterator<Item = (&'static str, bool)> {
     .into_iter()
 }
 
-/// Options that are fixed at a job's start, and whether they were given.
+/// Options that are fixed at a job's start, each with whether it is set.
 pub(super) fn fixed(cli: &Cli) -> impl Iterator<Item = (&'static str, bool)> {
     [
         ("-n", cli.ntasks.is_some()),

@@ -1,4 +1,4 @@
-//! `--items`, `--frames`, `--unordered`.
+//! Validates `--items`, `--frames` and `--unordered`.
 
 use super::{RequestError, View};
 use crate::cli::Cli;
@@ -6,10 +6,10 @@ use dc_model::job::{InputFrom, Items, JobOptions, MergeKind};
 use std::path::{Path, PathBuf};
 
 const DEATHS: u32 = 3;
-/// A worker's death costs its rank no attempt; this many are for keepers that are killed with their workers.
+/// A worker's death costs its rank no attempt. These restarts are for supervisors that are killed with their workers.
 const RANK_RESTARTS: u32 = 1000;
 
-/// Reads the options. The ranks are plain ones, whatever the worker is.
+/// Parses the item options. The ranks are never MPI ranks, whatever the worker is.
 pub(super) fn of(cli: &mut Cli, view: &View) -> Result<Option<Items>, RequestError> {
     let Some(input) = cli.items.take() else { return Ok(None) };
     let refused = [

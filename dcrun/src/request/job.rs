@@ -17,20 +17,20 @@ use std::path::PathBuf;
 pub enum Mpi {
     #[default]
     Auto,
-    /// By dc itself.
+    /// dc launches the ranks itself.
     Native,
-    /// By the launcher of its MPI, or of this one.
+    /// An MPI launcher starts the ranks: the kernel's own, or that of the given family.
     Exec(Option<MpiFamily>),
     None,
 }
 
-/// A job as asked for.
+/// A new job as the command line requests it.
 #[derive(Clone, PartialEq, Debug)]
 pub struct NewJob {
     /// The kernel and its arguments; empty only for a plan.
     pub kernel: Vec<OsString>,
-    /// Whether the kernel's arguments include `:`, and no `--` precedes the kernel: for mpirun, `:` begins
-    /// another program.
+    /// Whether the kernel's arguments include `:` with no `--` before the kernel. As in mpirun, `:` then starts another
+    /// program.
     pub has_colon: bool,
     /// The other programs of an MPI job.
     pub parts: Vec<Part>,
@@ -48,7 +48,7 @@ pub struct NewJob {
     pub name: Option<String>,
     /// The ranks' directory, when it is not dcrun's.
     pub chdir: Option<PathBuf>,
-    /// The memory of subtasks whose own line gives none.
+    /// Default memory, for subtasks that do not specify their own.
     pub memory: Memory,
     /// How an MPI kernel is launched.
     pub mpi: Mpi,
@@ -74,7 +74,7 @@ fn mpi(given: Option<&str>) -> Result<Mpi, RequestError> {
     }
 }
 
-/// The words before a command of a list.
+/// The command prefix that runs each line of `--commands`.
 const SHELL: [&str; 2] = ["/bin/sh", "-c"];
 
 pub(super) fn new_task(mut cli: Cli, view: &View) -> Result<Task, RequestError> {
@@ -174,13 +174,13 @@ pub(super) fn new_task(mut cli: Cli, view: &View) -> Result<Task, RequestError> 
     }
 }
 
-/// The value of `-c`: the cores, and whether there may be more by cost.
+/// Parses `-c`: the cores, and whether `auto` may add more by cost.
 pub(super) fn cores(given: Option<&str>) -> Result<(u32, bool), RequestError> {
     let is_auto = given == Some("auto");
     Ok((count("-c", given.filter(|_| !is_auto), RequestError::ZeroCores)?.unwrap_or(1), is_auto))
 }
 
-/// The value of `-n`: the fewest ranks, if there may be fewer, and their number.
+/// Parses `-n`: the minimum number of ranks, if a range is given, and the maximum.
 fn ranks(given: Option<&str>) -> Result<(Option<u32>, Option<u32>), RequestError> {
     match given.filter(|given| given.trim_start_matches('-').contains('-')) {
         None => Ok((None, count("-n", given, RequestError::ZeroRanks)?)),

@@ -6,14 +6,14 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-/// File endings of formats that an array is not written in. Names other than .nc, .raw and .pgm mean numpy's.
+/// Extensions of array formats that dc cannot write. Any other name but .nc, .raw and .pgm means numpy's format.
 const OTHER_FORMATS: [&str; 32] = [
     "asc", "bmp", "cdf", "csv", "fits", "geotiff", "gif", "grb", "grb2", "grib", "grib2", "gz", "h5", "hdf",
     "hdf5", "jpeg", "jpg", "json", "mat", "nc", "nc4", "npz", "parquet", "pbm", "png", "pnm", "ppm", "tif",
     "tiff", "tsv", "txt", "zarr",
 ];
 
-/// Endings of tables that are no text.
+/// Extensions of binary table formats, which dc cannot write.
 const OTHER_TABLES: [&str; 7] = ["feather", "gz", "json", "ods", "parquet", "xls", "xlsx"];
 
 /// Reads one value of `--merge`, with the file as it was typed. The format follows from the file's name.
@@ -66,7 +66,7 @@ pub(super) fn of(given: &OsStr) -> Result<MergeTarget, RequestError> {
 /// Splits `FILE.nc:NAME[UNITS],…`. A name with an ending of its own, such as `a.nc:b.npy`, is a file's.
 ///
 /// # Errors
-/// The text, if it names no variables.
+/// The text after the colon, if it is not a valid list of variables.
 fn variable(path: &Path) -> Result<(&Path, Option<String>), String> {
     let bytes = path.as_os_str().as_bytes();
     let Some(at) = bytes.windows(4).rposition(|end| end.eq_ignore_ascii_case(b".nc:")).filter(|at| *at > 0)
@@ -82,10 +82,10 @@ fn variable(path: &Path) -> Result<(&Path, Option<String>), String> {
     }
 }
 
-/// Checks all merges together.
+/// Checks the merge targets in combination.
 ///
 /// # Errors
-/// When one is not possible for such a job.
+/// If a target is impossible for such a job, or is given twice.
 pub fn check_merges(merges: &[MergeTarget], has_domain: bool, has_fill: bool) -> Result<(), RequestError> {
     let has_grid = merges.iter().any(|merge| merge.kind.is_grid());
     if has_grid && !has_domain {

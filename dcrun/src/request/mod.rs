@@ -1,4 +1,4 @@
-//! The user's request, checked as far as the command line alone allows, without files and machine.
+//! Validates the command line into a request, without looking at files or the machine.
 
 mod cost;
 mod error;
@@ -39,11 +39,10 @@ pub const RESTARTS_MAX: u32 = 1_000_000;
 
 #[derive(Clone, PartialEq, Debug)]
 pub struct Request {
-    /// How dcrun behaves towards its user; can be changed at each resume.
+    /// Options for this run, which may change at each resume.
     pub view: View,
-    /// Who decides where ranks run.
+    /// Which scheduler to use, if any.
     pub sched: Sched,
-    /// The task that the command line asks for.
     pub task: Task,
 }
 
@@ -53,35 +52,35 @@ pub enum Task {
     /// Show what would be run.
     Plan {
         job: NewJob,
-        /// The other program that it is written for.
+        /// The export format, if the plan is for another program.
         format: Option<PlanFormat>,
     },
     Run {
         job: NewJob,
-        /// Its directory, when the user names one.
+        /// The job's directory, if the user names one.
         spool: Option<PathBuf>,
     },
-    /// Tell what became of a job.
+    /// Print a job's report.
     Report {
-        /// Its directory; none: that of the latest job that was started here.
+        /// The job's directory; `None` for the latest job started here.
         spool: Option<PathBuf>,
     },
     /// List the user's jobs on this machine.
     List,
-    /// Show which MPIs there are.
+    /// List the available MPI libraries.
     MpiList {
         /// The kernel, where one is given.
         kernel: Option<OsString>,
     },
     /// Follow a job that a scheduler has.
     Attach(WhichJob),
-    /// Go on with a job that has ended in a cluster.
+    /// Resume an ended cluster job by its id.
     ResumeJob { id: u64, force: bool, merges: Vec<MergeTarget>, detach: bool },
-    /// Go on with a job.
+    /// Resume a job from its directory.
     Resume {
-        /// Its directory; none: that of the latest job that was started here.
+        /// The job's directory; `None` for the latest job started here.
         spool: Option<PathBuf>,
-        /// Whether a changed kernel or domain is taken.
+        /// Whether to accept a changed kernel or domain.
         force: bool,
         /// New merge targets, if any are given.
         merges: Vec<MergeTarget>,

@@ -10,22 +10,22 @@ use dc_model::cluster::{NODE_NAME_BYTES_MAX, NodeWants, Waits};
 use dc_model::hostlist;
 use std::path::PathBuf;
 
-/// The most names that a list of hosts may stand for.
+/// Limit on the names that a host list may expand to.
 const HOSTS_MAX: usize = 1 << 16;
 
-/// Who decides where ranks run.
+/// Which scheduler places the ranks.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub enum Sched {
     /// As set by `DC_SCHED` and dc.toml, else that of an allocation.
     #[default]
     AsFound,
-    /// As [`Sched::AsFound`], for a job that may outlive this dcrun.
+    /// Like [`SchedulerChoice::Auto`], for a job that may outlive this dcrun.
     Lasting,
     /// dcrun itself, on this machine.
     Local,
     /// The scheduler at this address.
     At(String),
-    /// One that dcrun starts, for these hosts.
+    /// A private scheduler that dcrun starts for these hosts.
     On(Hosts),
 }
 
@@ -33,7 +33,7 @@ pub enum Sched {
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Nodes {
     pub wants: NodeWants,
-    /// Other jobs that it begins after.
+    /// Dependencies on other jobs.
     pub waits: Waits,
     /// dcrun exits once the job is accepted.
     pub detach: bool,
@@ -94,7 +94,7 @@ fn range(given: &str) -> Result<(u32, u32), RequestError> {
     least_and_most(given).ok_or_else(|| RequestError::Nodes { given: given.to_owned() })
 }
 
-/// A number, or a range such as 2-4.
+/// Parses a number, or a range such as 2-4.
 pub(super) fn least_and_most(given: &str) -> Option<(u32, u32)> {
     let number =
         |text: &str| digits(text).filter(|n| (1..=u64::from(COUNT_MAX)).contains(n)).map(|n| n as u32);
@@ -154,7 +154,7 @@ pub fn on_one_machine(job: &mut NewJob, host: &str) -> Result<(), RequestError> 
     Ok(())
 }
 
-/// `--attach`: a job's number, or its uuid.
+/// Parses `--attach`: a job id or a uuid.
 pub(super) fn which(given: &str) -> Result<WhichJob, RequestError> {
     let id = digits(given).filter(|id| *id < u64::MAX).map(WhichJob::Id);
     let uuid = || JobUuid::parse(given).map(WhichJob::Uuid);

@@ -11,10 +11,10 @@ use clap::parser::ValueSource;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-/// The options that each program has for itself, and its own words.
+/// The arguments that each program may set for itself.
 const OWN: [&str; 4] = ["ntasks", "cores", "domain", "kernel"];
 
-/// A program after the first one.
+/// A further program of an MPMD job, after the first one.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Part {
     /// The program and its arguments.
@@ -28,10 +28,10 @@ pub struct Part {
     pub work: Work,
 }
 
-/// Takes the other programs out of the first one's arguments. The job's ranks are then those of all programs.
+/// Splits the other programs off the first one's arguments. The job's ranks become those of all programs.
 ///
 /// # Errors
-/// When an option or a program is missing or wrong.
+/// If an option or a program is missing or wrong.
 pub fn split(job: &mut NewJob) -> Result<(), Error> {
     let (mut rest, mut ranks) = (cut(&mut job.kernel), u64::from(job.ranks.unwrap_or(1)));
     while let Some(words) = rest {
@@ -62,14 +62,14 @@ pub fn split(job: &mut NewJob) -> Result<(), Error> {
     Ok(())
 }
 
-/// Cuts off what follows the first `:`.
+/// Removes and returns what follows the first `:`.
 fn cut(words: &mut Vec<OsString>) -> Option<Vec<OsString>> {
     let at = words.iter().position(|word| word == ":")?;
     let rest = words.split_off(at);
     Some(rest.into_iter().skip(1).collect())
 }
 
-/// A program with its options, and whether `:` is an argument of it.
+/// Parses one program with its options. Also returns whether later `:` are its own arguments.
 fn part(words: Vec<OsString>) -> Result<(Part, bool), Error> {
     let args = translate(std::iter::once("dcrun".into()).chain(words).collect())?;
     let command = Cli::command();

@@ -3,11 +3,11 @@
 use super::RequestError;
 use dc_model::{Bind, Distribution, bind, distribution, size};
 
-/// The memory a subtask needs, in bytes; 0: nothing is known.
+/// The memory that a subtask needs, in bytes; 0 if unspecified.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Memory {
     Each(u64),
-    /// So much for each of its cores.
+    /// Bytes per core of the subtask.
     EachCore(u64),
 }
 
@@ -22,7 +22,7 @@ impl Memory {
     }
 }
 
-/// What ranks are bound to, if given, and whether the binding is reported.
+/// Parses `--bind`: the binding, if given, and whether to report it.
 pub(super) fn bind(given: Option<&str>) -> Result<(Option<Bind>, bool), RequestError> {
     let Some(given) = given else { return Ok((None, false)) };
     let binding = bind::parse(given)

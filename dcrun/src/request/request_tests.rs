@@ -1,4 +1,4 @@
-//! Command lines and what is made of them.
+//! Tests of how command lines are validated into requests.
 
 use super::view::grace_of;
 use super::*;

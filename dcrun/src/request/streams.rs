@@ -7,14 +7,14 @@ use dc_model::pattern::Pattern;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
-/// The word that stands for no file.
+/// The option value that means no file.
 const NONE: &[u8] = b"none";
 const NULL: &[u8] = b"/dev/null";
 
-/// Reads the options.
+/// Parses the stream options.
 ///
 /// # Errors
-/// When a pattern or a rank cannot be read, or two of them exclude each other.
+/// If a pattern or rank is invalid, or two options conflict.
 pub(super) fn streams(cli: &Cli, merges: &[MergeTarget]) -> Result<StreamOptions, RequestError> {
     let stdout = cli.output.as_ref().map(|given| output("-o", given)).transpose()?;
     let stderr = cli.error.as_ref().map(|given| output("-e", given)).transpose()?;

@@ -8,15 +8,15 @@ use std::ffi::OsStr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Time between the signal and SIGKILL, unless `DC_GRACE` says another.
+/// Default time between the stop signal and SIGKILL; `DC_GRACE` overrides it.
 const GRACE: Duration = Duration::from_secs(30);
 /// The longest `DC_GRACE`, in seconds.
 pub const GRACE_S_MAX: u64 = 86_400;
 
-/// How dcrun behaves towards its user.
+/// Options for one run of dcrun, which may change at each resume.
 #[derive(Clone, PartialEq, Debug)]
 pub struct View {
-    /// Each line begins with its rank.
+    /// Whether each output line is prefixed with its rank.
     pub label: bool,
     /// Output is passed on as it is read.
     pub unbuffered: bool,
@@ -30,7 +30,7 @@ pub struct View {
     pub time_limit: Option<Duration>,
     /// The user wants no time limit: the one given at the job's start is dropped.
     pub lifts_time_limit: bool,
-    /// How long an attempt may run, in seconds; 0: as long as it likes.
+    /// Time limit of each attempt, in seconds; 0 means unlimited.
     pub subtask_time_s: Option<u32>,
     /// The signal that ranks get before the time limit.
     pub warning: Option<Warning>,
@@ -40,7 +40,7 @@ pub struct View {
     pub keep: bool,
     /// The fill value of a merged grid, checked to be a number.
     pub fill: Option<String>,
-    /// Whether the results there are get merged although subtasks have failed.
+    /// Whether the available results are merged even if subtasks failed.
     pub partial: bool,
     /// Whether the job is stopped when the process that started dcrun ends.
     pub dies_with_parent: bool,
@@ -48,7 +48,7 @@ pub struct View {
     pub notify: Option<String>,
     /// Whether results come from a cluster's nodes by MPI; `None`: dcrun decides.
     pub gathers_by_mpi: Option<bool>,
-    /// Starts the job, or resumes the one in its directory.
+    /// `--continue`: start the job, or resume the one in its directory.
     pub continues: bool,
     /// SIGUSR1 stops the job, and Slurm queues the batch job again.
     pub requeues: bool,
@@ -73,7 +73,7 @@ impl View {
         self.grace.unwrap_or(GRACE)
     }
 
-    /// Takes over settings from the job's start that were not given anew.
+    /// Inherits the settings from the job's start that this run does not override.
     pub fn inherit(&mut self, options: &JobOptions) {
         self.label |= options.label;
         self.unbuffered |= options.streams.unbuffered;
@@ -149,7 +149,7 @@ pub fn grace_of(given: &OsStr) -> Result<Duration, RequestError> {
     Ok(Duration::from_secs_f64(seconds))
 }
 
-/// None for 0 and for Slurm's words, which mean no limit.
+/// Parses a time limit. Returns `None` for 0 and for Slurm's words for unlimited.
 fn limit_of(option: &'static str, given: &str) -> Result<Option<Duration>, RequestError> {
     if ["unlimited", "infinite", "-1"].contains(&given.to_ascii_lowercase().as_str()) {
         return Ok(None);

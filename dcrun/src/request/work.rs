@@ -10,13 +10,13 @@ use std::path::{Path, PathBuf};
 /// Where the subtasks come from.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Work {
-    /// As many as ranks, of equal cost.
+    /// One subtask per rank, all of equal cost.
     Plain,
     Domain {
         file: PathBuf,
-        /// What its values mean.
+        /// Whether the file's values are a mask or weights.
         meaning: Meaning,
-        /// What of the file is the domain.
+        /// The part of the file that is the domain.
         selection: Selection,
         split: Split,
     },
@@ -54,7 +54,7 @@ pub enum Split {
     },
 }
 
-/// The value of `--columns`: OURS=THEIRS, with commas between.
+/// Parses `--columns`: comma-separated OURS=THEIRS pairs.
 pub(super) fn columns(given: &str) -> Result<Vec<(String, String)>, RequestError> {
     let pair = |pair: &str| {
         let (ours, theirs) = pair.split_once('=').map(|(ours, theirs)| (ours.trim(), theirs.trim()))?;
@@ -65,7 +65,7 @@ pub(super) fn columns(given: &str) -> Result<Vec<(String, String)>, RequestError
     pairs.ok_or_else(|| RequestError::Columns { given: given.to_owned() })
 }
 
-/// The value of `--domain`: `[mask:|weights:]FILE[:SELECTION]`.
+/// Parses `--domain`: `[mask:|weights:]FILE[:SELECTION]`.
 pub(super) fn domain(given: PathBuf) -> Result<(Meaning, PathBuf, Selection), RequestError> {
     let bytes = given.as_os_str().as_bytes();
     let prefixed = [("mask:", Meaning::Mask), ("weights:", Meaning::Weights)]

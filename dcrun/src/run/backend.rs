@@ -1,4 +1,4 @@
-//! What the loop needs of a back end.
+//! The interface between the event loop and a back end.
 
 use crate::front::{Driver, Front};
 use crate::merge::MergeEnd;
@@ -11,9 +11,9 @@ use dc_spool::spool::Spool;
 use nix::poll::PollFd;
 use std::sync::Arc;
 
-/// What the loop is to do next.
+/// The event loop's next action.
 pub enum Due {
-    /// Everything is computed.
+    /// All subtasks are computed: start the merge.
     Merge,
     Finish(Finish),
 }
@@ -22,58 +22,58 @@ pub enum Due {
 pub enum Finish {
     /// The job has ended with this status.
     Job(u8),
-    /// dcrun leaves while the job goes on, or its state is unknown: why, and dcrun's status.
+    /// dcrun exits while the job continues or its state is unknown; with the reason and dcrun's status.
     Abandoned(String, u8),
 }
 
 /// The directory that a merge reads results from.
 pub enum Results {
-    /// The job's own.
+    /// The job's own directory.
     In(Dir),
-    /// Another one, which this function makes and fills in the merge's thread.
+    /// Another directory, which this function creates and fills in the merge thread.
     Fetched(Box<dyn FnOnce() -> Result<Spool, MergeEnd> + Send>),
 }
 
-/// What a merge means for the job.
+/// The effect of a merge on the job.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Verdict {
-    /// It ends with this status.
+    /// The job ends with this status.
     Merged(u8),
-    /// It fails, and a resume computes these subtasks again.
+    /// The job fails, and a resume recomputes these subtasks.
     Refused(Vec<SubtaskId>),
-    /// It goes on with these subtasks.
+    /// The job continues and recomputes these subtasks.
     Lost(Vec<SubtaskId>),
 }
 
-/// How far the end of a run is.
+/// Progress of writing the remaining output after the job's end.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Drain {
     Busy,
     /// All output is written.
     Done,
-    /// The rest is given up, because of this signal.
+    /// The remaining output is dropped because of this signal.
     Cut(u8),
 }
 
-/// What remains of a run.
+/// The exit status of a run, and what it leaves behind.
 #[derive(Clone, Debug)]
 pub struct Left {
     /// dcrun's status: lost output makes a success a failure.
     pub status: u8,
     /// Whether the job's files still exist.
     pub is_kept: bool,
-    /// How to go on with a job that has not succeeded.
+    /// How to resume a job that has not succeeded.
     pub advice: Option<String>,
 }
 
 pub trait Backend: Driver {
-    /// Takes in what has come, gives the job's records to the front, and sends what follows from them.
+    /// Handles pending input, passes the job's records to the reporter, and sends the resulting messages.
     fn turn(&mut self) -> Option<Due>;
 
-    /// Adds the descriptors to wait for; gives the next deadline, by the front's clock.
+    /// Adds the descriptors to poll. Returns the next deadline, by the reporter's clock.
     fn interest<'a>(&'a self, fds: &mut Vec<PollFd<'a>>) -> Option<u64>;
 
-    /// Carries out what this signal asks for.
+    /// Carries out the action for a signal.
     fn on_wish(&mut self, wish: Wish, _signal: u8) {
         self.obey(wish);
     }
@@ -86,12 +86,12 @@ pub trait Backend: Driver {
         None
     }
 
-    /// The way to the nodes of a cluster.
+    /// How to connect to the cluster's nodes.
     fn reach(&self) -> Option<Arc<dyn Reach>> {
         None
     }
 
-    /// Whether [`Verdict::Lost`] makes the job compute its results again.
+    /// Whether [`MergeVerdict::Lost`] makes the job recompute its results.
     fn recomputes_results(&mut self) -> bool {
         true
     }
@@ -101,10 +101,10 @@ pub trait Backend: Driver {
     /// The command that resumes the job.
     fn resume_command(&self) -> String;
 
-    /// The command that lists its subtasks.
+    /// The command that lists the job's subtasks.
     fn list_command(&self) -> String;
 
-    /// The job has ended with this status: its ranks' parents may go.
+    /// Notifies the back end that the job ended with this status, so its starters may exit.
     fn close(&mut self, status: u8);
 
     /// Takes the place of [`Backend::turn`] after the job's end.

@@ -1,4 +1,5 @@
-//! Keeps what a run has measured of its kernel. Only a hint: a failure to keep it changes no status.
+//! Saves a run's timings for later predictions. They are only hints: a failure to save them does not change the exit
+//! status.
 
 use super::{Backend, Run};
 use crate::events::Event;
@@ -11,14 +12,14 @@ use dc_model::exit;
 use dc_spool::cost::CostError;
 
 impl<B: Backend> Run<B> {
-    /// The time for a number of cells.
+    /// Saves the kernel's measured time per cell.
     pub(super) fn keep_taught(&mut self) {
         let front = self.backend.front();
         let kept = self.learning.as_ref().map(|it| it.keep(front.job.taught(), front.account.core_ns()));
         kept.and_then(Result::err).iter().for_each(|error| tell_trouble(front, error));
     }
 
-    /// The times of single subtasks, after a success.
+    /// Saves the times of individual subtasks, after a success.
     pub(super) fn keep_times(&mut self, job_status: u8) -> Kept {
         let front = &*self.backend.front();
         let save = front.view.save_cost.as_deref();

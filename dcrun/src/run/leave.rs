@@ -9,11 +9,11 @@ use dc_model::exit;
 use nix::libc::SIGKILL;
 use std::time::Duration;
 
-/// How long a dcrun that leaves its job waits for a reader of its last lines.
+/// How long a detaching dcrun waits for its last messages to be read.
 const LAST_WORDS: Duration = Duration::from_secs(1);
 
 impl<B: Backend> Run<B> {
-    /// Gives dcrun's exit status.
+    /// Finishes the run and returns dcrun's exit status.
     pub(super) fn leave(mut self, finish: Finish) -> u8 {
         let front = self.backend.front();
         front.input.iter_mut().for_each(Input::empty);
@@ -43,7 +43,7 @@ impl<B: Backend> Run<B> {
         status
     }
 
-    /// Gives dcrun's status, and whether output was given up.
+    /// Finishes a job that has ended. Returns dcrun's status, and whether output was dropped.
     fn end_job(&mut self, job_status: u8) -> (u8, bool) {
         let is_partial = self.is_partial_due(job_status);
         let front = self.backend.front();
@@ -73,7 +73,7 @@ impl<B: Backend> Run<B> {
         let is_unsaved = status == exit::OK && kept.unsaved.is_some();
         let status = front.last_status(if is_unsaved { exit::DC_ERROR } else { status });
         let (status, advice) = match front.end_step(status) {
-            // The tasks' success does not make up for output that was given up.
+            // The tasks' success does not make up for dropped output.
             Some(exit::OK) if cut.is_some() => (status, None),
             Some(of_step) => (of_step, None),
             None => (status, advice),
@@ -99,7 +99,7 @@ impl<B: Backend> Run<B> {
         (status, cut.is_some())
     }
 
-    /// Waits until all output is written; gives the signal that cuts this short.
+    /// Waits until all output is written. Returns the signal that interrupted the wait, if any.
     fn drain(&mut self) -> Option<u8> {
         loop {
             self.on_notices().into_iter().for_each(|end| self.on_merged(end));

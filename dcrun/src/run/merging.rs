@@ -1,4 +1,4 @@
-//! The merge, in a thread of its own, and what its end means for the job.
+//! Runs the merge in its own thread, and applies its outcome to the job.
 
 use super::{Backend, Results, Run, Verdict};
 use crate::front::{FollowerRole, Front, Notice};
@@ -7,7 +7,7 @@ use dc_gather::Part;
 use dc_model::{SubtaskId, exit};
 use dcsched_core::job::JobPhase;
 
-/// How many subtasks a line names.
+/// Limit on the subtasks named in one message.
 const REFUSED_SHOWN_MAX: usize = 10;
 
 impl<B: Backend> Run<B> {
@@ -45,7 +45,7 @@ impl<B: Backend> Run<B> {
         let front = self.backend.front();
         front.on_merge_ended();
         let verdict = match end {
-            // The job goes on waiting for a dcrun that can merge it.
+            // The job keeps waiting for a dcrun that can merge it.
             MergeEnd::Ended(Err(failed), _) if is_watchers_own(front, &failed) => {
                 let status = if crate::console::is_stdout_gone() { exit::BROKEN_PIPE } else { failed.status };
                 front.leaves_with.get_or_insert(status);

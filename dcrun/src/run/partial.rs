@@ -15,7 +15,7 @@ use dcsched_core::job::Phase;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
-/// The most subtasks that are listed one by one.
+/// Limit on the missing subtasks that are listed individually.
 const TOLD_MAX: usize = 100;
 
 impl<B: Backend> Run<B> {
@@ -27,7 +27,7 @@ impl<B: Backend> Run<B> {
         front.view.partial && status != exit::OK && leaves_time && !halves(front).1.is_empty()
     }
 
-    /// Merges what there is, and names what is not in it.
+    /// Merges the available results and lists the missing ones.
     pub(super) fn merge_partial(&mut self) {
         let lister = self.backend.list_command();
         let front = self.backend.front();
@@ -74,14 +74,14 @@ impl<B: Backend> Run<B> {
                     | Wish::Nothing => {}
                 }
             }
-            // A scheduler tells which nodes are lost meanwhile.
+            // Keep reading the scheduler's updates, which say which nodes are lost.
             self.backend.drain();
             self.wait();
         }
     }
 }
 
-/// The parts with a result, and those without.
+/// Partitions the parts into those with a result and those without.
 fn halves(front: &Front) -> (Vec<Part>, Vec<Part>) {
     let entries = &front.job.durable().entries;
     let is_there = |part: &Part| {
@@ -91,7 +91,7 @@ fn halves(front: &Front) -> (Vec<Part>, Vec<Part>) {
     parts(&front.record, entries).into_iter().partition(is_there)
 }
 
-/// A subtask without a result: how it ended, and its arguments.
+/// Describes a subtask without a result: how it ended, and its arguments.
 fn line(front: &Front, id: SubtaskId) -> String {
     let entry = front.job.durable().entries.get(id.index());
     let how = match entry.and_then(|entry| entry.last) {

@@ -1,4 +1,4 @@
-//! Ends a chain of batch jobs (`--requeue`) whose runs gain nothing.
+//! Ends a chain of requeued batch jobs (`--requeue`) whose runs make no progress.
 
 use crate::setup::Surroundings;
 use crate::words;
@@ -8,11 +8,11 @@ use dc_spool::files::Dir;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// The variable with the number of runs in a row without a gain that end a chain; 0: no number does.
+/// The environment variable for how many consecutive runs without progress end the chain; 0 means never.
 const VARIABLE: &str = "DC_REQUEUE_RUNS";
 const RUNS: usize = 3;
 
-/// Whether the job in this directory is worth another run; if not, says why.
+/// Whether the job in this directory is worth another run. If not, prints why.
 pub(super) fn is_worthwhile(directory: &Path, at: &Surroundings) -> bool {
     let runs = at.var(VARIABLE).map_or(RUNS, |given| {
         given.to_str().and_then(|text| text.parse().ok()).unwrap_or_else(|| {
@@ -40,7 +40,7 @@ fn has_gained(directory: &Path, runs: usize) -> Option<bool> {
     if crate::items::last_run(&dir).is_some_and(|run| run as usize + runs > all.len()) {
         return Some(true);
     }
-    // Each subtask's first attempt in these runs, and the step that it went on from.
+    // Each subtask's first attempt in these runs, and the step that it resumed from.
     let mut began = BTreeMap::<SubtaskId, (Attempt, Option<u64>)>::new();
     for (_, record) in all[all.len().checked_sub(runs)?..].iter().copied().flatten() {
         match record {

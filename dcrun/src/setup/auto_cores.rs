@@ -10,7 +10,7 @@ pub fn is_asked_for(job: &NewJob) -> bool {
     job.auto_cores || job.parts.iter().any(|part| part.auto_cores)
 }
 
-/// `nodes`: the cores of each node, the most first.
+/// Distributes cores over the subtasks by cost. `nodes`: the cores of each node, in descending order.
 pub fn give(job: &NewJob, made: &mut Made, nodes: &[u32]) {
     let may_grow = |subtask: &Subtask| {
         let part = args::program(subtask.args.iter()).0.checked_sub(1);

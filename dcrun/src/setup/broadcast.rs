@@ -21,7 +21,7 @@ fn refused(error: impl ToString) -> SetupError {
     SetupError::Broadcast(error.to_string())
 }
 
-/// Names the files in the record; gives their paths, in the same order.
+/// Adds the files to the job record, by content hash. Returns their paths, in the same order.
 pub(super) fn name(
     given: &[PathBuf],
     cwd: &Path,
@@ -77,8 +77,8 @@ fn copy(job: &Dir, path: &Path) -> Result<(), FileError> {
     }
 }
 
-/// The copies in a job's directory, in the record's order. One that is missing, as in a directory of an earlier release,
-/// is made from the file of `given` with its content.
+/// Returns the copies in a job's directory, in record order. A missing one, as in a directory of an earlier release, is
+/// copied from the file in `given` with the same content.
 pub(super) fn copies(job: &Dir, record: &JobRecord, given: &[PathBuf]) -> Result<Vec<PathBuf>, SetupError> {
     let one = |file: &JobFile| {
         let path = job.path_of(layout::BCAST).join(&file.name);
@@ -107,7 +107,7 @@ pub(super) fn directory(job: &Dir, record: &JobRecord) -> Option<Vec<u8>> {
     has_files.then(|| job.path_of(layout::BCAST).as_os_str().as_bytes().to_vec())
 }
 
-/// Where a file is another program of an MPI job, nodes run the copy: a path without a directory is in that of the
+/// Points MPMD programs that are also broadcast at their copies. A bare file name refers to the directory of the
 /// copies.
 pub(super) fn run_copies(record: &mut JobRecord, paths: &[PathBuf]) {
     for path in paths.iter().filter(|path| record.programs.iter().any(|program| is_same(&program.path, path)))

@@ -15,14 +15,14 @@ use std::cmp::Reverse;
 
 #[derive(Debug)]
 pub struct Claimed {
-    /// What this job claims; its CPUs are those of the whole node where it is not bound.
+    /// This job's claim. An unbound job lists all CPUs of the node.
     pub says: Says,
     pub neighbours: Vec<Neighbour>,
     /// How many cores the job needs although others use them.
     pub shared_cores: usize,
     /// Lines for verbose output.
     pub details: Vec<String>,
-    /// Held for as long as the run lives. A host without a place for claims is no error.
+    /// Held for the whole run. `None` is no error: the host may have no place for claims.
     _claim: Option<Claim>,
 }
 
@@ -30,7 +30,7 @@ pub fn claim(spec: &mut JobSpec, record: &JobRecord, gpus: &[Gpu], at: &Surround
     settle(spec, record, gpus, at, true)
 }
 
-/// Chooses as [`claim`] would, and claims nothing.
+/// Chooses cores as [`claim`] would, without claiming them.
 pub fn look(spec: &mut JobSpec, record: &JobRecord, gpus: &[Gpu], at: &Surroundings) -> Claimed {
     settle(spec, record, gpus, at, false)
 }
@@ -74,7 +74,7 @@ fn settle(spec: &mut JobSpec, record: &JobRecord, gpus: &[Gpu], at: &Surrounding
         }
         Err(error) => claimed.details.push(format!("{place} cannot be read: {error}")),
     }
-    // The outer job's claim also names the jobs around that one.
+    // The outer job's claim also names its own enclosing jobs.
     if let Some(around) = claimed.neighbours.iter().find(|other| Some(other.says.job) == outer) {
         claimed.says.within.extend(&around.says.within);
     }
@@ -95,8 +95,8 @@ fn settle(spec: &mut JobSpec, record: &JobRecord, gpus: &[Gpu], at: &Surrounding
 }
 
 impl Claimed {
-    /// Leaves the job as many GPUs as its ranks can use: free ones, and those of others only as far as it could
-    /// not run without them.
+    /// Restricts the job to the GPUs that its ranks can use: free ones, and shared ones only if it could not run
+    /// otherwise.
     fn choose_gpus(&mut self, spec: &mut JobSpec, gpus: &[Gpu]) {
         let Some(each) = spec.options.resources.get(GPU) else { return };
         let id = |gpu: &Device| &gpus[gpu.index as usize].id;
@@ -119,7 +119,7 @@ impl Claimed {
         spec.devices.extend(own);
     }
 
-    /// Tells the core which cores to avoid, and finds the CPUs that the job will use.
+    /// Marks the cores to avoid in the spec, and finds the CPUs that the job will use.
     fn choose(&mut self, spec: &mut JobSpec) {
         self.choose_cores(spec);
         if spec.is_gang() && gang_ranks(spec).is_none() {
@@ -136,7 +136,7 @@ impl Claimed {
         let (used, cpus) = used_cores(spec);
         let used_count = used.iter().filter(|is_used| **is_used).count();
         if *spec.bind() == Bind::None {
-            // Unbound ranks run anywhere: they are in others' way only if there is no room beside them.
+            // Unbound ranks run anywhere, so they disturb others only if too few cores are free.
             let free = users.iter().filter(|count| **count == 0).count();
             self.shared_cores = used_count.saturating_sub(free);
             self.says.cpus = spec.topology.cpus();

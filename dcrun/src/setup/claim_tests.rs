@@ -17,7 +17,7 @@ fn neighbour(job: u8, cpus: &str) -> Neighbour {
     }
 }
 
-/// What is claimed, how crowded the cores are for the core's choice, and how many are shared.
+/// Returns the claimed CPUs, each core's crowding, and the number of shared cores.
 fn chosen(mut spec: JobSpec, others: &[Neighbour]) -> (String, Vec<u32>, usize) {
     let mut claimed = Claimed {
         says: neighbour(0, "").says,

@@ -1,6 +1,5 @@
-//! Makes a job for a scheduler: a new one, or the next run of one that has ended. With a directory of its own
-//! (`--continue`), all nodes keep its checkpoints and results there, and dcrun its journal, so that it can go on without
-//! this scheduler and these nodes.
+//! Prepares a new or resumed job for a scheduler. With `--continue`, the nodes keep its checkpoints and results in a
+//! shared directory and dcrun keeps the journal there, so it can be resumed without this scheduler and these nodes.
 
 use super::draft::{Checked, Draft, Site, uuid};
 use super::resume::{Changes, Resumption, check_domain, find, has_costs, prepare_again, replayed, revise};
@@ -17,17 +16,16 @@ use dcsched_core::job::{Action, Durable, Job, JobPhase, JobSpec};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-/// A job for a scheduler.
+/// A job that is ready to be submitted to a scheduler.
 #[derive(Debug)]
 pub struct ClusterJob {
     pub prepared: Prepared,
-    /// What is asked of the nodes.
     pub wants: NodeWants,
-    /// The state that it goes on from; empty: it begins.
+    /// The encoded state to resume from; empty for a new job.
     pub state: Vec<u8>,
-    /// The directory that all nodes see, if it has one.
+    /// The job's directory, shared by all nodes, if it has one.
     pub home: Option<Home>,
-    /// The files that its nodes are to be sent, in the record's order.
+    /// The files to broadcast to the nodes, in record order.
     pub files: Vec<PathBuf>,
 }
 
@@ -44,7 +42,7 @@ impl ClusterJob {
 /// Makes a new job. It gets a directory on this host only with `--continue`, or to store a domain from a pipe.
 ///
 /// # Errors
-/// When something is wrong with what was asked for.
+/// If the request is invalid.
 pub fn new(
     job: &NewJob,
     directory: Option<&Path>,
@@ -80,10 +78,10 @@ pub fn new(
     Ok(home.into_iter().fold(job, ClusterJob::at_home))
 }
 
-/// Goes on with the job in a directory that all nodes see.
+/// Resumes the job in a directory that all nodes see.
 ///
 /// # Errors
-/// When it cannot be resumed; it is left unchanged then.
+/// If the job cannot be resumed. It is then unchanged.
 pub fn resume(
     directory: &Path,
     changes: Changes<'_>,
@@ -118,7 +116,7 @@ pub fn resume(
     Ok(Resumption::Ready(job.at_home(Home { spool, writer })))
 }
 
-/// The next run of a job whose record and last state a scheduler has kept. Its nodes have its files.
+/// Prepares the next run of a job from the record and state that the scheduler kept. The nodes already have its files.
 pub fn resume_kept(
     (mut record, state): (JobRecord, Durable),
     changes: Changes<'_>,
@@ -136,7 +134,7 @@ pub fn resume_kept(
     Ok(ClusterJob { prepared, wants: wants.clone(), state, home: None, files: Vec::new() })
 }
 
-/// A job that another dcrun has submitted; `before`: the state that it went on from.
+/// Prepares to follow a job that another dcrun submitted. `before`: the state that the job resumed from.
 pub fn attached(
     mut record: JobRecord,
     inputs: RunInputs,
@@ -144,9 +142,9 @@ pub fn attached(
     view: &mut View,
 ) -> Result<Prepared, SetupError> {
     view.inherit(&record.options);
-    // Only the dcrun that has the items deals them.
+    // Only the dcrun that reads the items dispatches them.
     record.options.items = None;
-    // It is unknown here when the time limit began to count.
+    // This dcrun does not know when the time limit started counting.
     view.warning = None;
     let merges_grid = record.options.merges.iter().any(|merge| merge.kind.is_grid());
     Ok(Prepared {
@@ -196,7 +194,7 @@ fn again(
 /// Default output file of a detached job: there may never be a dcrun to show the output.
 const DETACHED_OUTPUT: &[u8] = b"dc-%j.out";
 
-/// A detached job can neither get dcrun's standard input nor give its output to dcrun.
+/// Sets the streams of a detached job, which can use neither dcrun's stdin nor its output.
 fn streams(mut streams: StreamOptions, detach: bool) -> StreamOptions {
     if detach {
         streams.found = Found::Nothing;

@@ -5,7 +5,7 @@ use nix::libc;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 
-/// The first argument that ends with the name of a file which dcrun was given open, beside the standard ones.
+/// Returns the first argument that names a descriptor which dcrun inherited, other than the standard three.
 pub fn find(arguments: &[OsString]) -> Option<&OsStr> {
     arguments.iter().map(OsString::as_os_str).find(|argument| number(argument).is_some_and(is_given))
 }
@@ -18,7 +18,7 @@ fn number(argument: &OsStr) -> Option<i32> {
     number.parse().ok().filter(|number| is_place && *number > 2)
 }
 
-/// Whether dcrun was started with it: files that dcrun has opened itself are close-on-exec.
+/// Whether dcrun inherited this descriptor. Those that dcrun opened itself are close-on-exec.
 fn is_given(number: i32) -> bool {
     let told = std::fs::read_to_string(format!("/proc/self/fdinfo/{number}")).unwrap_or_default();
     let flags = told.lines().find_map(|line| line.strip_prefix("flags:"));

@@ -1,4 +1,4 @@
-//! A new job as far as the request and its files decide it: the same for this machine, a cluster and a plan.
+//! Builds a new job from the request and its files. Shared by local runs, cluster runs and plans.
 
 use super::machine::Machine;
 use super::place_of_files::default_directory;
@@ -22,13 +22,13 @@ use dc_spool::{hash, layout};
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
-/// Whose cores decide the numbers that the user has left open.
+/// Where the job will run. Its cores determine the numbers that the user left open.
 pub(super) enum Site<'a> {
     Here(&'a mut Machine),
     Cluster(&'a Offer),
 }
 
-/// The programs, directory and merge targets of a request, checked.
+/// The validated programs, working directory and merge targets of a request.
 pub(super) struct Checked {
     kernel: FileIdentity,
     /// Whether the kernel's file exists.
@@ -70,11 +70,11 @@ impl Checked {
 }
 
 pub(super) struct Draft {
-    /// The request, with the numbers of ranks that the site has decided.
+    /// The request, with the number of ranks filled in.
     pub job: NewJob,
     pub record: JobRecord,
     pub domain: Option<DomainFile>,
-    /// The identity of the list.
+    /// The identity of the subtask list file.
     pub list: Option<FileIdentity>,
     /// The whole domain, if it came from a pipe.
     pub piped: Option<Vec<u8>>,
@@ -85,7 +85,7 @@ pub(super) struct Draft {
 }
 
 impl Draft {
-    /// Makes the subtasks and the record. Makes nothing on disk.
+    /// Builds the subtasks and the record, without writing to disk.
     pub fn new(
         uuid: JobUuid,
         job: &NewJob,
@@ -170,7 +170,7 @@ impl Draft {
         Ok(Home { spool, writer })
     }
 
-    /// `input`: the ranks' standard input, and how much of it is kept.
+    /// Converts the draft into a prepared job. `input`: the ranks' stdin, and how much of it is buffered.
     pub fn prepared(
         self,
         (stdin, stdin_kept_bytes): (Source, u64),
@@ -200,7 +200,7 @@ pub(super) fn uuid() -> Result<JobUuid, SetupError> {
     dc_client::new_uuid().map_err(SetupError::system("generate a job id"))
 }
 
-/// A gang has as many ranks as fit beside each other, and a block for each, unless the user says otherwise.
+/// Builds the subtasks for this machine. By default a gang has as many ranks as fit at once, with one block each.
 fn make_here(job: &mut NewJob, cwd: &Path, machine: &mut Machine) -> Result<Made, SetupError> {
     let wants = &job.nodes.wants;
     let (nodes, each) = if spreads(job) { (wants.nodes_min, wants.ranks_per_node) } else { (1, 0) };
@@ -219,7 +219,7 @@ fn make_here(job: &mut NewJob, cwd: &Path, machine: &mut Machine) -> Result<Made
     make(job, cwd, &cores, &mut || machine.topology())
 }
 
-/// Whether it is a gang for several nodes, as a plan may be.
+/// Whether the job is a gang over several nodes, as it may be in a plan.
 pub(super) fn spreads(job: &NewJob) -> bool {
     job.options.mpi.is_some_and(dc_model::MpiFamily::is_native) && job.nodes.wants.nodes_min > 1
 }
@@ -280,7 +280,7 @@ fn keep_domain(spool: &Spool, piped: Option<&[u8]>) -> Result<(), SetupError> {
     Ok(kept.map_err(SpoolError::File)?)
 }
 
-/// The user's own number of OpenMP threads, if it differs from the cores of a rank.
+/// Warns if the user's OMP_NUM_THREADS differs from the cores of a rank.
 fn openmp_against_cores(environment: &Environment, job: &NewJob) -> Option<String> {
     environment.openmp?;
     let (_, threads) = environment.vars.iter().find(|(name, _)| name == "OMP_NUM_THREADS")?;

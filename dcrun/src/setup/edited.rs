@@ -18,7 +18,7 @@ use dc_spool::spool::Spool;
 use dcsched_core::partition::{Piece, cover_rest, tiles};
 use std::collections::BTreeSet;
 
-/// The domain of a new job as its record has it: with the hashes of its blocks if the job is to be continued.
+/// The domain's identity for a new job's record, with block hashes if the job uses `--continue`.
 pub(super) fn identity(found: &DomainFile, subtasks: &Subtasks, job: &NewJob, view: &View) -> DomainIdentity {
     let tile = match job.work {
         Work::Domain { split: Split::Tiles { width, height }, .. } => Some((width, height)),
@@ -98,7 +98,7 @@ pub(super) fn follow(
     )))
 }
 
-/// The same blocks with their costs in this domain, and after them new ones for cells outside of all.
+/// Returns the old blocks with their costs in this domain, followed by new blocks for uncovered cells.
 fn recut(old: &Subtasks, domain: &Domain, tile: Option<(u32, u32)>) -> Option<Subtasks> {
     let taken: Vec<Block> = old.iter().filter_map(|subtask| subtask.block).collect();
     let largest = old.iter().max_by_key(|subtask| subtask.cells)?;

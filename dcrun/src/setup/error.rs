@@ -19,7 +19,7 @@ use std::io;
 use std::path::PathBuf;
 use thiserror::Error;
 
-/// Why there is no job to run.
+/// Why a job cannot be started or resumed.
 #[derive(Debug, Error)]
 pub enum SetupError {
     /// A new option does not fit the job.
@@ -31,7 +31,7 @@ pub enum SetupError {
     /// The kernel cannot be run.
     #[error("cannot run the kernel: {0}")]
     Kernel(#[from] KernelError),
-    /// It is an MPI program that cannot be run as one.
+    /// The kernel is an MPI program, but cannot be launched as one.
     #[error(transparent)]
     Mpi(#[from] MpiError),
     /// A file of the user's cannot be read.
@@ -40,10 +40,10 @@ pub enum SetupError {
     /// Input for a rank that does not exist.
     #[error("-i {rank}: there are {total} subtasks, numbered from 0; give a smaller number, all or none")]
     InputRank { rank: u32, total: u32 },
-    /// `DC_STDIN_KEEP` that is no number of bytes.
+    /// `DC_STDIN_KEEP` is not a number of bytes.
     #[error("DC_STDIN_KEEP={}: not a number of bytes, with or without K, M or G", given.escape_debug())]
     StdinKeep { given: String },
-    /// The domain's file is not a domain.
+    /// The domain file is invalid.
     #[error("{}: {source}", shown(path))]
     Domain { path: PathBuf, source: DomainError },
     #[error("--bcast: {0}")]
@@ -54,10 +54,10 @@ pub enum SetupError {
         crate::request::COUNT_MAX
     )]
     Tiles { width: u32, height: u32, total: u64 },
-    /// The list's file is not a list.
+    /// The subtask list is invalid.
     #[error("{}: {source}", shown(path))]
     List { path: PathBuf, source: ListError },
-    /// A report of a job whose directory is not there.
+    /// `--report` names a directory that does not exist.
     #[error(
         "{} does not exist: a job's directory is removed after a success, unless it was run with --keep",
         shown(dir)
@@ -69,16 +69,16 @@ pub enum SetupError {
         shown(dir)
     )]
     NoJobHere { dir: PathBuf, purpose: &'static str },
-    /// A report of a job of which no attempt has ended.
+    /// `--report` for a job in which no attempt has ended.
     #[error("{} has no finished attempt: there is nothing to report yet", shown(dir))]
     NothingToReport { dir: PathBuf },
-    /// A report of a job that was run by a dc that kept no times.
+    /// `--report` for a job run by an older dc that recorded no times.
     #[error(
         "{} has no timings: an older dc ran it; only work resumed with this version is measured",
         shown(dir)
     )]
     NoTimes { dir: PathBuf },
-    /// A list from standard input that is a terminal.
+    /// The subtask list would be read from a terminal.
     #[error("--subtasks -: standard input is a terminal; pipe a list into dcrun, or give its file")]
     ListFromTerminal,
     /// Every subtask of the list costs nothing.
@@ -90,13 +90,13 @@ pub enum SetupError {
         what: String,
         cores: u32,
         allowed: usize,
-        /// Where to ask for fewer.
+        /// The option or column with which to request fewer cores.
         remedy: &'static str,
     },
     /// A node that the scheduler does not know.
     #[error("{option}: there is no node {}; dcinfo lists the nodes", name.escape_debug())]
     NoSuchNode { option: &'static str, name: String },
-    /// No node has come to the scheduler yet, so it is unknown how to cut the domain.
+    /// No node has registered yet, so the number of cores to split the domain for is unknown.
     #[error(
         "no node has registered with the scheduler yet, so the number of cores to cut the domain for is unknown: give -n RANKS"
     )]
@@ -110,7 +110,7 @@ pub enum SetupError {
         shown(path)
     )]
     Weights { path: PathBuf, weights: u32, ranks: u32 },
-    /// More nodes than there are.
+    /// `-N` asks for more nodes than exist.
     #[error("-N {min}: there are {nodes} nodes for this job; ranks a node are --ntasks-per-node, ranks -n")]
     TooFewNodes { min: u32, nodes: usize },
     /// More cores than any node has.
@@ -131,13 +131,13 @@ pub enum SetupError {
         /// The most memory of any node.
         most: String,
     },
-    /// Something that can never run on this machine.
+    /// The job can never run on this machine.
     #[error(transparent)]
     Fit(#[from] FitError),
     /// `--mem-per-cpu` times the cores overflows.
     #[error("--mem-per-cpu: a subtask's cores together need too much memory (overflow)")]
     MemoryOverflow,
-    /// Arguments that no process could be given.
+    /// A subtask's arguments are too long for a process.
     #[error(
         "subtask {subtask} has {bytes} bytes of arguments; {max} is the most that can be passed on: put them into a file"
     )]
@@ -148,13 +148,13 @@ pub enum SetupError {
     /// dcrun's own working directory is gone.
     #[error("cannot determine the working directory: {0}; change to another one")]
     NoDirectory(#[source] io::Error),
-    /// The merged file could not be put where it should go.
+    /// The merge target cannot be written.
     #[error("--merge into {}: {why}", shown(target))]
     Target { target: PathBuf, why: String },
     /// The event file cannot be opened.
     #[error("--json={}: {source}", shown(path))]
     Events { path: PathBuf, source: io::Error },
-    /// Nowhere to keep the job's files.
+    /// There is no default directory for the job's files.
     #[error(
         "neither XDG_STATE_HOME nor HOME is set: choose a directory for the job's files with --spool \
              DIR"
@@ -176,7 +176,7 @@ pub enum SetupError {
     /// A resume of another user's job.
     #[error("{} is a job of user {}: only that user can resume it", shown(dir), shown(owner))]
     NotOwner { dir: PathBuf, owner: String },
-    /// The kernel of a resumed job is another one now.
+    /// The kernel has changed since the job was started.
     #[error(
         "the kernel {} has changed since the job was started: results could be inconsistent; --force resumes anyway",
         shown(path)
@@ -188,7 +188,7 @@ pub enum SetupError {
         shown(dir)
     )]
     OtherJob { dir: PathBuf, what: &'static str, stored: String, typed: String },
-    /// The domain of a resumed job is another one now.
+    /// The domain has changed since the job was started.
     #[error(
         "the domain {} has changed since the job was started: its blocks would not fit it; {remedy}",
         shown(path)
@@ -211,7 +211,7 @@ impl SetupError {
         }
     }
 
-    /// Whether another dcrun has the job.
+    /// Whether another dcrun holds the job's lock.
     #[must_use]
     pub fn is_job_running(&self) -> bool {
         matches!(self, Self::Spool(SpoolError::Lock(LockError::Held { .. })))

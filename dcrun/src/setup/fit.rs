@@ -9,35 +9,35 @@ use dcsched_core::job::JobSpec;
 use dcsched_core::seats::{Misfit, check};
 use thiserror::Error;
 
-/// Why it does not fit.
+/// Why a job does not fit on this machine.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum FitError {
-    /// More cores than there are.
+    /// A subtask needs more cores than are allowed.
     #[error(
         "subtask {subtask} needs {wanted} {what}, but this process may use {allowed}; ask for fewer with -c"
     )]
     Cores { subtask: String, wanted: u32, what: &'static str, allowed: u32 },
-    /// More memory than there is.
+    /// A subtask needs more memory than the host has.
     #[error("subtask {subtask} needs {} of memory, and {host} has {}; ask for less with --mem", size::shown(*wanted), size::shown(*node >> 20 << 20))]
     Memory {
         subtask: String,
-        /// So much, in bytes.
+        /// Requested memory, in bytes.
         wanted: u64,
         host: String,
-        /// It has so much, in bytes.
+        /// The host's memory, in bytes.
         node: u64,
     },
     #[error("{what} {wanted}, and this process may use {found}; see GPUS in dc-placement(7)")]
     Resources { what: String, wanted: Counts, found: Counts },
     #[error("{name}={}: wanted {wanted}", given.escape_debug())]
     Variable { name: &'static str, given: String, wanted: &'static str },
-    /// A CPU that is not there.
+    /// `--bind` names a CPU that is not allowed.
     #[error("--bind: entry {entry} names CPU {cpu}, and this process may use CPUs {allowed}")]
     Cpu {
         /// The entry, counted from 0.
         entry: u32,
         cpu: u32,
-        /// Those that may be used.
+        /// The CPUs that this process may use.
         allowed: CpuSet,
     },
     /// Two ranks on the same CPUs.
@@ -45,7 +45,7 @@ pub enum FitError {
         "--bind: ranks {first} and {second} would both have CPUs {cpus}: give each its own, or let them share with --oversubscribe"
     )]
     Overlap { first: Rank, second: Rank, cpus: CpuSet },
-    /// Fewer CPUs than cores are asked for.
+    /// A rank is bound to fewer CPUs than its subtask needs.
     #[error(
         "--bind: rank {rank} has CPUs {cpus}, and subtask {subtask} needs {wanted}: give the rank more with mask_cpu, or ask for fewer with -c"
     )]
@@ -85,7 +85,7 @@ fn variable<T: Default>(
 /// This machine's counted resources, if the job asks for any, and what is enforced here.
 ///
 /// # Errors
-/// When there are too few.
+/// If the machine has too few of them.
 pub fn inventory(record: &JobRecord) -> Result<Inventory, FitError> {
     let (options, wanted) = (&record.options, &record.options.resources);
     let of_word = |given: &str| Enforced::WORDS.iter().find(|(word, _)| *word == given).map(|(_, it)| *it);
@@ -107,7 +107,7 @@ pub fn inventory(record: &JobRecord) -> Result<Inventory, FitError> {
 /// Sets the core's memory limit, and checks all needs against the idle machine.
 ///
 /// # Errors
-/// A need that can never be met.
+/// If a need can never be met.
 pub fn fit(spec: &mut JobSpec, record: &JobRecord, is_here: bool) -> Result<(), FitError> {
     spec.memory_max_bytes = memory_max_bytes(record, is_here);
     let shown =

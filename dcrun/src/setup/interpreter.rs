@@ -1,11 +1,11 @@
-//! The first line of a script whose lines end as on Windows: the system looks for an interpreter with a carriage return in
-//! its name, and says that the script is not there.
+//! Detects a script with Windows line endings. Linux then looks for an interpreter with a carriage return in its name,
+//! and reports that the script does not exist.
 
 use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
-/// As much of the first line as the system reads.
+/// How much of the `#!` line Linux reads.
 const LINE_BYTES_MAX: u64 = 256;
 
 /// The interpreter that is not found because its name ends with a carriage return.

@@ -7,7 +7,7 @@ use nix::unistd::{AccessFlags, access};
 use std::io;
 use std::path::PathBuf;
 
-/// `used`: the job's other files.
+/// Checks the input and output of `--items`. `used`: the job's other files.
 pub(super) fn check(options: &JobOptions, mut used: Vec<(&'static str, PathBuf)>) -> Result<(), SetupError> {
     let Some(items) = &options.items else { return Ok(()) };
     if !options.merges.is_empty() {

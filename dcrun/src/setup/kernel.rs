@@ -1,4 +1,4 @@
-//! Finding the kernel's file, as a shell would: a name with a slash is a path, any other is looked for in PATH.
+//! Finds the kernel's file as a shell would: a name with a slash is a path, and any other is searched in PATH.
 
 use super::{descriptors, interpreter};
 use dc_model::exit;
@@ -20,7 +20,7 @@ pub enum KernelError {
         /// The name, escaped.
         name: String,
     },
-    /// A path where nothing is.
+    /// The path does not exist.
     #[error("{path}: no such file")]
     NoFile {
         /// The path, escaped.
@@ -36,14 +36,14 @@ pub enum KernelError {
         /// The path, escaped.
         path: String,
     },
-    /// A script with the line ends of Windows.
+    /// A script with Windows line endings.
     #[error(
         "{path}: its lines end with a carriage return, as on Windows, so that {interpreter} is not found; fix it with sed -i 's/\\r$//' {path}"
     )]
     LineEnds {
         /// The path, escaped.
         path: String,
-        /// Its interpreter, escaped.
+        /// The script's interpreter, escaped.
         interpreter: String,
     },
     /// An argument that names an open file of dcrun's.
@@ -54,7 +54,7 @@ pub enum KernelError {
         /// The argument, escaped.
         argument: String,
     },
-    /// Anything else that stands in the way.
+    /// Any other error.
     #[error("{path}: {why}")]
     Other {
         /// The path, escaped.
@@ -95,7 +95,7 @@ pub fn find(name: &OsStr, path: Option<&OsStr>, cwd: &Path) -> Result<PathBuf, K
     Err(denied.unwrap_or_else(|| KernelError::NotInPath { name: shown(name) }))
 }
 
-/// `named` is how the user knows it.
+/// Checks that `file` can be executed. `named` is the name to show in errors.
 fn check(file: &Path, named: &OsStr) -> Result<(), KernelError> {
     let path = shown(named);
     let meta = match std::fs::metadata(file) {
@@ -119,10 +119,10 @@ fn check(file: &Path, named: &OsStr) -> Result<(), KernelError> {
     }
 }
 
-/// Whether ranks can use these arguments.
+/// Checks that ranks can use these arguments.
 ///
 /// # Errors
-/// The first that names an open file of dcrun's.
+/// If an argument names a descriptor that is open only in dcrun.
 pub fn check_arguments(arguments: &[OsString]) -> Result<(), KernelError> {
     match descriptors::find(arguments) {
         Some(argument) => Err(KernelError::Descriptor { argument: shown(argument) }),

@@ -1,5 +1,5 @@
-//! Run times learned from earlier runs of a kernel: read when a job begins, extended when it ends. Only a
-//! hint: whatever is wrong with it, the job runs.
+//! Run times learned from earlier runs of a kernel: read when a job starts, extended when it ends. They are only hints:
+//! the job runs whatever is wrong with them.
 
 mod apply;
 mod keep;
@@ -51,14 +51,14 @@ impl Source {
     }
 }
 
-/// What is known of a kernel.
+/// A kernel's timings from earlier runs.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Known {
     pub model: CostModel,
-    /// Which runs it is based on.
+    /// Which earlier runs the timings come from.
     pub source: Source,
     pub observations: u64,
-    /// When the last of them ran, in seconds since 1970.
+    /// Time of the latest observed run, in seconds since 1970.
     pub last_s: u64,
     /// Each subtask's time in ns, if these subtasks or their cells were measured; it replaces `model`.
     pub subtask_ns: Vec<u64>,
@@ -66,7 +66,7 @@ pub struct Known {
     pub extra_ns: u64,
 }
 
-/// What is known of a job's kernel, and where its new times are stored.
+/// Loads a kernel's timings from earlier runs, and stores new ones.
 #[derive(Debug)]
 pub struct Learning {
     dir: Option<CostDir>,
@@ -75,7 +75,7 @@ pub struct Learning {
     /// The node's hardware, as hwloc describes it.
     shape: String,
     arguments: u64,
-    /// What is known; `None` for a new kernel.
+    /// Timings from earlier runs; `None` for a new kernel.
     pub known: Option<Known>,
     /// Why the stored times cannot be used.
     pub trouble: Option<CostError>,
@@ -86,7 +86,7 @@ pub struct Learning {
 }
 
 impl Learning {
-    /// Looks for what is known of a job's kernel.
+    /// Loads the stored timings of a job's kernel.
     #[must_use]
     pub fn look(record: &JobRecord, domain: Option<&Domain>, topology: &Topology, at: &Surroundings) -> Self {
         let dir = directory(at);
@@ -138,7 +138,7 @@ impl Learning {
         }
     }
 
-    /// What the core may use from the first subtask on: only times of the same kernel, node and arguments.
+    /// The cost model to start with. Uses only timings of the same kernel, node and arguments.
     #[must_use]
     pub fn seed(&self) -> CostModel {
         match &self.known {
@@ -151,10 +151,10 @@ impl Learning {
         }
     }
 
-    /// Stores what a run has taught, if that is worthwhile.
+    /// Stores a run's timings, unless the run was too short.
     ///
     /// # Errors
-    /// When it cannot be kept; nothing depends on it.
+    /// If the timings cannot be written. Nothing depends on them.
     pub fn keep(&self, taught: &CostModel, ran_ns: u64) -> Result<(), CostError> {
         let Some(dir) = self.dir.as_ref().filter(|_| taught.observations() > 0 && ran_ns >= TAUGHT_NS_MIN)
         else {
@@ -174,7 +174,7 @@ fn now_s() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
 }
 
-/// The time until all are done if the longest start first.
+/// The makespan when the longest subtasks start first.
 fn longest_first_ns(times_ns: &[u64], slots: u32) -> u64 {
     let mut sorted = times_ns.to_vec();
     sorted.sort_unstable_by(|a, b| b.cmp(a));
@@ -201,13 +201,13 @@ impl Unit {
         if is_plain { Self::Subtasks } else { Self::Cells }
     }
 
-    /// From measured times: if all subtasks cost 1, they were equal ones.
+    /// Infers the unit from stored sums: if every subtask cost 1, they were equal subtasks.
     fn of_sums(sums: &CostSums) -> Self {
         let weight = u128::from(sums.weight);
         if sums.shift == 0 && sums.x == weight && sums.xx == weight { Self::Subtasks } else { Self::Cells }
     }
 
-    /// The class of arguments with this unit.
+    /// Combines the hash of the arguments with this unit.
     fn key(self, arguments: u64) -> u64 {
         match self {
             Self::Subtasks => short(&[&arguments.to_le_bytes()[..], b"subtasks"].concat()),
@@ -259,7 +259,7 @@ fn shape(topology: &Topology) -> String {
     )
 }
 
-/// What the job's times depend on: the kernel, and all else that ranks run.
+/// Hashes what the job's times depend on: the kernel, and all else that ranks run.
 fn kernel(record: &JobRecord) -> ContentHash {
     if record.programs.is_empty() {
         return record.kernel.hash;
@@ -269,7 +269,7 @@ fn kernel(record: &JobRecord) -> ContentHash {
     dc_spool::hash::identify_bytes(&record.kernel.path, &hashes).hash
 }
 
-/// The arguments that all subtasks share, and the cores a subtask.
+/// Hashes the arguments that all subtasks share, and the cores per subtask.
 fn arguments(record: &JobRecord) -> u64 {
     let mut bytes = Vec::with_capacity(256);
     for arg in record.argv.iter().skip(1) {
@@ -280,8 +280,8 @@ fn arguments(record: &JobRecord) -> u64 {
     short(&bytes)
 }
 
-/// The processor's make, by the short file that names its family, model and features: /proc/cpuinfo takes milliseconds
-/// where there are many. Nothing where there is no such file.
+/// Identifies the processor by the short sysfs file with its family, model and features; empty without one. Reading
+/// /proc/cpuinfo takes milliseconds on large machines.
 fn processor() -> String {
     let paths =
         ["/sys/devices/system/cpu/modalias", "/sys/devices/system/cpu/cpu0/regs/identification/midr_el1"];

@@ -11,12 +11,12 @@ use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::thread::JoinHandle;
 
-/// Work that is done in a thread of its own.
+/// The result of work that runs in its own thread.
 #[derive(Debug)]
 enum Pending<T, E> {
     Coming(JoinHandle<Result<T, E>>),
     Here(T),
-    /// It failed and that was reported, or its result was taken.
+    /// The work failed and that was reported, or its result was taken.
     Gone,
 }
 
@@ -49,7 +49,7 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Begins to ask for the topology. `cache`: the cache directory.
+    /// Starts topology discovery in the background. `cache`: the cache directory.
     pub fn ask(source: Source, cache: Option<PathBuf>) -> Result<Self, SetupError> {
         let cache = cache.and_then(|dir| Cache::of(&source, &dir));
         if let Some(found) = cache.as_ref().and_then(Cache::found) {
@@ -78,7 +78,7 @@ impl Machine {
         Ok(self.found()?.topology.clone())
     }
 
-    /// Waits for the machine, and what a plan tells of it.
+    /// Waits for topology discovery and returns its result.
     pub fn found(&mut self) -> Result<&Found, SetupError> {
         self.found.wait()?;
         match &self.found {
@@ -87,7 +87,7 @@ impl Machine {
         }
     }
 
-    /// Begins to launch a starter.
+    /// Starts launching a starter in the background.
     pub fn call_crew(&mut self, ranks: u32, job: JobUuid) -> Result<(), SetupError> {
         self.crew = Pending::start("crew", move || Crew::start(ranks, job))?;
         Ok(())
@@ -115,16 +115,16 @@ impl Machine {
 /// A starter that was started early, and what it shares with dcrun.
 #[derive(Debug)]
 pub struct Crew {
-    /// Its program, to start another.
+    /// The starter's executable, for spawning a replacement.
     pub program: Program,
     pub link: Link,
     pub output: UnixStream,
-    /// What ranks report of themselves.
+    /// Shared memory in which ranks report their progress.
     pub slots: Slots,
 }
 
 impl Crew {
-    /// Launches a starter for this many lanes of the job.
+    /// Launches a starter for this many ranks.
     pub fn start(ranks: u32, job: JobUuid) -> Result<Self, SetupError> {
         let slots = Slots::create(ranks);
         let slots = slots.map_err(SetupError::system("make the progress file (it counts for ulimit -f)"))?;

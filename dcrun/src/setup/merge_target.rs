@@ -13,13 +13,13 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-/// A file that the job uses in another way, and what it is to the job.
+/// A file that the job uses for something else, with a description of its role.
 type Used = (&'static str, PathBuf);
 
-/// The targets as the job record has them.
+/// Checks the merge targets and returns them as stored in the job record.
 ///
 /// # Errors
-/// When a file cannot be written, or the job itself uses it.
+/// If a file cannot be written, or the job itself uses it.
 pub fn check(
     merges: &[MergeTarget],
     fill: Option<&String>,
@@ -39,7 +39,7 @@ pub fn check(
     Ok(targets)
 }
 
-/// Whether results can be put there now.
+/// Checks that the resolved targets are writable and replace none of the job's files.
 pub fn check_again(targets: &[MergeTarget], used: &[Used]) -> Result<(), SetupError> {
     let mut used = used.to_vec();
     for target in targets.iter().filter(|target| !target.kind.is_command()) {
@@ -55,7 +55,7 @@ pub fn check_again(targets: &[MergeTarget], used: &[Used]) -> Result<(), SetupEr
     Ok(())
 }
 
-/// Checks one target. Gives whether it is a stream, which replaces no file.
+/// Checks one target. Returns whether it is a stream, which replaces no file.
 fn check_one(target: &MergeTarget) -> Result<bool, String> {
     let path = &target.path;
     let kind = std::fs::metadata(path).ok().map(|meta| meta.file_type());
@@ -74,7 +74,7 @@ fn check_one(target: &MergeTarget) -> Result<bool, String> {
     }
     match kind {
         None => Err("there is no such open file".to_owned()),
-        // Written as they are open.
+        // An own descriptor is written as it is open.
         Some(_) if is_own => Ok(true),
         Some(kind) if is_stream(kind) => access(path, AccessFlags::W_OK)
             .map(|()| true)
@@ -100,7 +100,7 @@ fn check_file(path: &Path) -> Result<(), String> {
         .map_err(|errno| format!("the directory cannot be written: {}", errno.desc()))
 }
 
-/// Whether two names are one file, or would be.
+/// Whether two paths name the same file, or would once it exists.
 fn is_same(one: &Path, other: &Path) -> bool {
     let id = |path: &Path| std::fs::metadata(path).ok().map(|meta| (meta.dev(), meta.ino()));
     match (id(one), id(other)) {
@@ -112,7 +112,7 @@ fn is_same(one: &Path, other: &Path) -> bool {
     }
 }
 
-/// The files of a new job.
+/// The files that a new job uses.
 pub fn used_by(job: &NewJob, view: &View, kernel: Option<&Path>, at: &Path, ranks_at: &Path) -> Vec<Used> {
     let mut used: Vec<Used> = kernel.map(|path| ("the job's kernel", path.to_owned())).into_iter().collect();
     match &job.work {
@@ -136,7 +136,7 @@ pub fn used_by(job: &NewJob, view: &View, kernel: Option<&Path>, at: &Path, rank
     used
 }
 
-/// The files of a resumed job.
+/// The files that a resumed job uses.
 pub fn used_again(record: &JobRecord, view: &View, at: &Path) -> Vec<Used> {
     let mut used = vec![("the job's kernel", record.kernel.path.clone())];
     used.extend(record.programs.iter().map(|file| ("the program that the job runs", file.path.clone())));

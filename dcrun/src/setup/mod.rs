@@ -1,4 +1,4 @@
-//! From a checked command line to a job that can run: its subtasks, its directory, its starter.
+//! Turns a validated request into a job that can run: its subtasks, directory and starter.
 
 mod auto_cores;
 mod broadcast;
@@ -61,9 +61,9 @@ use std::path::PathBuf;
 #[derive(Clone, Debug)]
 pub struct Surroundings {
     pub cwd: PathBuf,
-    /// Its environment, before anything was added.
+    /// The environment, before dcrun added anything.
     pub vars: Vec<(OsString, OsString)>,
-    /// Its limits and its umask.
+    /// Resource limits and umask.
     pub limits: Limits,
 }
 
@@ -79,7 +79,7 @@ impl Surroundings {
     }
 }
 
-/// What a run of a job needs on either back end.
+/// A job prepared to run on either back end.
 #[derive(Debug)]
 pub struct Prepared {
     pub record: JobRecord,
@@ -87,9 +87,9 @@ pub struct Prepared {
     /// The domain, where results are merged onto its grid.
     pub domain: Option<DomainFile>,
     pub outlook: Outlook,
-    /// Figures of its earlier runs for the report.
+    /// Report figures from the job's earlier runs.
     pub account: Account,
-    /// Whether its subtasks have costs of their own.
+    /// Whether the subtasks have individual costs.
     pub has_costs: bool,
     /// Bytes of standard input that are kept for another attempt.
     pub stdin_kept_bytes: u64,
@@ -97,19 +97,19 @@ pub struct Prepared {
     pub warnings: Vec<String>,
 }
 
-/// What is expected of a run.
+/// Predictions for a run.
 #[derive(Debug, Default)]
 pub struct Outlook {
-    /// Its plan, if that is to be shown.
+    /// The job's plan, if it is to be shown.
     pub plan: Option<plan::Plan>,
-    /// What is known of its kernel, and where its new times are stored.
+    /// The kernel's timing history, and where new timings are stored.
     pub learning: Option<learned::Learning>,
-    /// Predicted time to its end, in ns.
+    /// Predicted remaining time, in ns.
     pub predicted_ns: Option<u64>,
 }
 
 impl Outlook {
-    /// The times that a run may count on from its first subtask.
+    /// The cost model that the run starts with.
     #[must_use]
     pub fn seed(&self) -> CostModel {
         self.learning.as_ref().map(learned::Learning::seed).unwrap_or_default()
@@ -129,22 +129,22 @@ pub struct Ready {
     pub prepared: Prepared,
     pub job: Job,
     pub home: Home,
-    /// Its starter, and the first message to it.
+    /// The job's starter, and the first message to it.
     pub crew: Crew,
     pub hello: Hello,
     /// Whether the user named the directory.
     pub named_spool: bool,
-    /// Which CPUs it uses, and who else does.
+    /// The CPUs that the job claims, and the other dcruns on this host.
     pub claimed: Claimed,
 }
 
-/// The MPIs on this machine, and what the kernel was recognised as.
+/// Lists the MPIs on this machine, and which one the kernel uses.
 pub fn mpi_list(kernel: Option<&OsStr>, at: &Surroundings) -> Result<Vec<String>, SetupError> {
     let program = kernel.map(|name| kernel::find(name, at.var("PATH"), &at.cwd)).transpose()?;
     Ok(mpi::list(program.as_deref(), at))
 }
 
-/// What this process adds to the job record.
+/// Builds the inputs of this run that are not part of the job record.
 fn inputs(record: &JobRecord, view: &View, launcher: Option<&mpi::Launcher>, stdin: Source) -> RunInputs {
     RunInputs {
         launcher: launcher.map(|launcher| GangLauncher {

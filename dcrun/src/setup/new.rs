@@ -23,7 +23,7 @@ use std::path::Path;
 /// Makes the job, its directory and its starter.
 ///
 /// # Errors
-/// When something is wrong; nothing is left behind then.
+/// If any step fails. Nothing is then left behind.
 pub fn new(
     job: &NewJob,
     directory: Option<&Path>,
@@ -91,7 +91,7 @@ fn make_job(
     Ok(Ready { prepared, job, home, crew, hello, named_spool: directory.is_some(), claimed })
 }
 
-/// What would be run.
+/// A planned job, for `--plan`.
 #[derive(Debug)]
 pub struct Planned {
     pub record: JobRecord,
@@ -103,10 +103,10 @@ pub struct Planned {
     pub source: Option<FileIdentity>,
 }
 
-/// What would be run on these nodes, or on this machine, without running or making anything.
+/// Plans a job for these nodes or this machine, without running or creating anything.
 ///
 /// # Errors
-/// When something is wrong with what was asked for.
+/// If the request is invalid.
 pub fn plan_only(
     job: &NewJob,
     offer: Option<&Offer>,
@@ -183,7 +183,7 @@ fn spec_for_plan(
     Ok(spec)
 }
 
-/// How a line of a list with cores was read: a number in the third column may have been meant as an argument.
+/// Explains how a list line with cores was parsed: a number in the third column may have been meant as an argument.
 fn reading(job: &NewJob, record: &JobRecord) -> Option<String> {
     let is_list = matches!(job.work, Work::List { .. }) && !job.auto_cores;
     let mut all = (0..).map(SubtaskId).zip(record.subtasks.iter());
@@ -198,7 +198,7 @@ fn reading(job: &NewJob, record: &JobRecord) -> Option<String> {
     ))
 }
 
-/// The share of a grid that is computed: it reveals a mask with land and sea exchanged.
+/// Describes the share of a grid that is computed, which reveals a mask with land and sea swapped.
 fn share(domain: &Domain) -> String {
     let (effective, cells) = (domain.effective(), u64::from(domain.nx()) * u64::from(domain.ny()));
     format!(
@@ -211,7 +211,7 @@ fn share(domain: &Domain) -> String {
     )
 }
 
-/// What was taken over from the environment, for verbose output.
+/// Describes what the job inherits from the environment, for verbose output.
 fn inherited(environment: &Environment, topology: &dc_model::Topology) -> Vec<String> {
     let mut lines = vec![format!("CPUs {} are allowed, by this process's affinity", topology.cpus())];
     let value =

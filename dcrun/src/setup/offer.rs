@@ -1,4 +1,4 @@
-//! The nodes that a cluster can give a job: what depends on cores is taken from them.
+//! The nodes that a cluster can give a job, which determine all defaults that depend on cores.
 
 use super::plan::Cores;
 use super::work::{Made, make};
@@ -9,25 +9,25 @@ use dc_model::job::JobRecord;
 use dc_model::{Bind, Subtask, SubtaskId, Topology, size};
 use std::path::Path;
 
-/// Cores that a cluster is assumed to have while no node has ever come to it.
+/// Cores that a cluster is assumed to have before any node has registered.
 const CORES_UNKNOWN: u32 = 1 << 16;
 
 /// The resources that a cluster can offer a job.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Offer {
-    /// The nodes that it may be given, those with the most cores first; none while no node has ever come.
+    /// The eligible nodes, by descending cores; empty if no node has ever registered.
     nodes: Vec<NodeRow>,
-    /// Their cores.
+    /// The cores of each node.
     cores: Vec<u32>,
     /// The most memory of one node, in bytes.
     memory_bytes_max: u64,
 }
 
 impl Offer {
-    /// What these nodes offer a job with these wants.
+    /// Selects the nodes that match this request.
     ///
     /// # Errors
-    /// When no node, or too few, can ever run it.
+    /// If no node, or too few, can ever run the job.
     pub fn of(nodes: &[NodeRow], wants: &NodeWants) -> Result<Self, SetupError> {
         if nodes.is_empty() {
             // The scheduler lets the job wait until nodes come that can run it.
@@ -64,7 +64,7 @@ impl Offer {
         Ok(Self { cores: nodes.iter().map(|node| node.cores.max(1)).collect(), nodes, memory_bytes_max })
     }
 
-    /// Makes the subtasks, and sets the numbers of ranks that the user has left open.
+    /// Builds the subtasks, and sets the number of ranks if the user left it open.
     pub(super) fn make(&self, job: &mut NewJob, cwd: &Path) -> Result<Made, SetupError> {
         if self.nodes.is_empty() && job.ranks.is_none() && matches!(job.work, Work::Domain { .. }) {
             return Err(SetupError::CoresUnknown);
@@ -83,7 +83,7 @@ impl Offer {
         Ok(made)
     }
 
-    /// The nodes as a prediction for this job sees them: idle.
+    /// The idle nodes on which this job's plan is simulated.
     pub(super) fn cores_for(&self, record: &JobRecord, wants: &NodeWants) -> Cores<'static> {
         Cores::of_cluster(record, &self.nodes, wants)
     }
@@ -107,7 +107,7 @@ fn set_ranks(job: &mut NewJob, offer: &Offer, is_on_one: bool) {
     match (&job.work, job.ranks) {
         // Workers take all cores of their nodes.
         _ if job.options.items.is_some() => {}
-        // As srun has it: one on each node, or as many as are asked for there.
+        // As in srun: one rank per node, or `--ntasks-per-node` of them.
         (Work::Plain, None) if wants.nodes_min > 0 || wants.ranks_per_node > 0 => {
             wants.ranks_per_node = wants.ranks_per_node.max(1);
             job.ranks = Some(wants.nodes_min.max(1).saturating_mul(wants.ranks_per_node));

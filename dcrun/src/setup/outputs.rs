@@ -1,5 +1,5 @@
-//! Output files that several nodes write are emptied here, where the command was typed, as a shell's `>`
-//! does: no node could know whether another has written already.
+//! Truncates output files that several nodes write, on the submitting host, as a shell's `>` does. No node could know
+//! whether another has written already.
 
 use dc_model::pattern::{Names, Pattern};
 use dc_model::wire::{Sink, StreamPlan};
@@ -12,7 +12,7 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// How far a node's clock may differ from this host's, where no file tells the time.
+/// Assumed limit on clock skew between a node and this host, used when no file gives the time.
 const CLOCKS_APART_MAX: Duration = Duration::from_secs(1);
 
 /// Creates or empties the files. Data written before the returned time, in ns since 1970, is not this job's.
@@ -38,7 +38,7 @@ pub fn begin_outputs(plan: &StreamPlan, cwd: &Path) -> u64 {
     begun.min().unwrap_or(unseen)
 }
 
-/// Creates or empties a file; gives the time of that, by the clock of its file system.
+/// Creates or truncates a file. Returns its modification time, by its file system's clock.
 fn begin(path: &Path) -> Option<u64> {
     let mut options = File::options();
     let options = options.write(true).create(true).truncate(true);

@@ -13,7 +13,7 @@ use std::path::Path;
 /// The job's subtasks, the totals of its records, and whether it runs.
 ///
 /// # Errors
-/// When there is no job, or it is damaged.
+/// If there is no job, or it is damaged.
 pub fn read_account(directory: &Path, at: &Surroundings) -> Result<(Subtasks, Account, bool), SetupError> {
     let path = at.cwd.join(directory);
     let dir = match Dir::open(&path) {

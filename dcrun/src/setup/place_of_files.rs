@@ -1,4 +1,4 @@
-//! Where a job's files are when the user does not say: one directory a job, under the state directory.
+//! Default directories: one per job under the state directory, and the cache.
 
 use super::SetupError;
 pub use dc_client::history::state_directory;

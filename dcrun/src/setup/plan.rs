@@ -1,5 +1,5 @@
-//! The prediction for a job: which rank and which CPUs each subtask gets, how balanced it is, when it ends.
-//! Uses the core's own choice of lanes, cores and memory, with run times predicted from costs or earlier runs.
+//! Predicts a job's run: each subtask's rank and CPUs, the balance and the end time. Simulates the core's own
+//! allocation of ranks, cores and memory, with run times predicted from costs or earlier runs.
 
 use super::draft::Draft;
 use super::learned::{Known, Learnable, Learning};
@@ -36,9 +36,9 @@ pub struct Plan {
     pub better_split: Option<u32>,
     /// The prediction from earlier runs, if there were any.
     pub forecast: Option<Forecast>,
-    /// Each subtask's rank and place, by id; none for one that costs nothing.
+    /// Each subtask's rank and placement, by id; `None` for one of zero cost.
     pub seats: Vec<Option<(u32, PlaceId)>>,
-    /// The subtasks that run, in starting order, with their places.
+    /// The subtasks that run, in start order, with their placements.
     pub starts: Vec<(SubtaskId, PlaceId)>,
     pub places: Places,
     /// The host, or the number of nodes.
@@ -47,13 +47,13 @@ pub struct Plan {
     pub nodes: Vec<Topology>,
 }
 
-/// The index of a place.
+/// An index into [`PlacementTable`].
 pub type PlaceId = u32;
 
-/// Cores, as indices into the topology's, the CPUs that a rank is bound to there, and their node.
+/// A rank's cores (as topology indices), the CPUs that it is bound to, and their node.
 type Place = (Vec<u32>, CpuSet, u32);
 
-/// The places of all subtasks, each stored once: a million subtasks may share two cores.
+/// The distinct placements of all subtasks, each stored once: a million subtasks may share two cores.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Places {
     all: Vec<Arc<Place>>,
@@ -130,7 +130,8 @@ impl<'a> Cores<'a> {
         Self { spec: Cow::Borrowed(spec), parts: Vec::new() }
     }
 
-    /// `nodes`: those with the most cores first. Their CPU numbers and devices are not known here.
+    /// The cores of idle cluster nodes. `nodes` is sorted by descending cores; their CPU numbers and devices are
+    /// unknown here.
     #[must_use]
     pub fn of_cluster(record: &JobRecord, nodes: &[NodeRow], wants: &NodeWants) -> Self {
         let mut spec = super::cluster::spec(record);
@@ -194,7 +195,7 @@ impl<'a> Cores<'a> {
         self.seats().slots(Need { cells: 1, cores, mem_bytes }).max(1)
     }
 
-    /// The same, with all ranks of an MPI job.
+    /// Like [`Self::slots`], but all ranks for an MPI job.
     fn slots_of_all(&self) -> u32 {
         if self.spec.is_gang() { self.spec.options.ranks } else { self.slots() }
     }
@@ -279,7 +280,7 @@ impl Outlook {
         Self { plan, learning: Some(learning), predicted_ns }
     }
 
-    /// For the subtasks that are unfinished in this state.
+    /// Predicts the subtasks that are unfinished in this state.
     pub(super) fn of_rest(record: &JobRecord, state: &Durable, cores: &Cores<'_>, at: &Surroundings) -> Self {
         if record.options.items.is_some() {
             return Self::default();
@@ -341,18 +342,18 @@ fn plan_in_cells(cores: &Cores<'_>, costs: &[Need], better_split: Option<u32>, p
 
 struct Play {
     seats: Seats,
-    /// The running subtasks, by their end.
+    /// The running subtasks, by end time.
     running: BTreeMap<(u64, u32), Seat>,
-    /// By subtask: its rank and its place.
+    /// Each subtask's rank and placement.
     seated: Vec<Option<(u32, PlaceId)>>,
     starts: Vec<(SubtaskId, PlaceId)>,
     places: Places,
     now: u64,
     last_end: u64,
     ranked_cores: u64,
-    /// The most cores, counted once a rank, that were taken at a time.
+    /// Peak number of cores in use, counted once per rank.
     most_ranked_cores: u64,
-    /// The most ranks that ran at a time.
+    /// Peak number of running ranks.
     most_ranks: u32,
 }
 
@@ -373,8 +374,8 @@ impl Play {
         }
     }
 
-    /// Starts each subtask as soon as possible, until none waits or, which the setup excludes, none could
-    /// run.
+    /// Starts each subtask as early as possible, until none is waiting or none can run (which the earlier checks rule
+    /// out).
     fn through(&mut self, work: Work<'_>, time: impl Fn(SubtaskId) -> u64) {
         let mut ready = self.seats.ready();
         let part = |seats: &Seats, subtask: SubtaskId| seats.class(subtask, work.needs[subtask.index()]);
@@ -396,7 +397,7 @@ impl Play {
         }
     }
 
-    /// A rank of an MPI job has its cores from the beginning, for all its subtasks.
+    /// Starts an MPI rank, which holds its cores from the start for all its subtasks.
     fn start_member(&mut self, member: Member, time: impl Fn(SubtaskId) -> u64) {
         let times = member.subtasks.iter().map(|subtask| time(*subtask));
         self.last_end = self.last_end.max(times.fold(0, u64::saturating_add));

@@ -37,8 +37,8 @@ const INTERPRETERS: &[(&str, u8)] = &[
 /// The first bytes of an executable file: of a script, and of an ELF file.
 const MAGICS: [&[u8]; 2] = [b"#!", b"\x7fELF"];
 
-/// What ranks run besides the kernel: what that is given to run, and the other programs of an MPI job with
-/// their domains.
+/// The files that ranks run besides the kernel: its script or wrapped program, and the other programs of an MPI job
+/// with their domains.
 pub fn others(job: &NewJob, cwd: &Path) -> impl Iterator<Item = PathBuf> {
     let of_part = |part: &Part| {
         let domain = if let Work::Domain { file, .. } = &part.work { Some(file.clone()) } else { None };

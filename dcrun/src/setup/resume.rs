@@ -21,17 +21,17 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// What was found to resume.
+/// The result of preparing a resume: a job to run, or one that has already succeeded.
 #[derive(Debug)]
 pub enum Resumption<T> {
     Ready(T),
     Succeeded { name: String },
 }
 
-/// What the command line of a resume says about the job.
+/// What a resume's command line changes about the job.
 #[derive(Clone, Copy, Debug)]
 pub struct Changes<'a> {
-    /// Whether a changed kernel or domain is taken.
+    /// Whether to accept a changed kernel or domain.
     pub force: bool,
     /// New merge targets, if any are given.
     pub merges: &'a [MergeTarget],
@@ -42,7 +42,7 @@ pub struct Changes<'a> {
 /// Resumes a job on this machine.
 ///
 /// # Errors
-/// When it cannot be resumed; it is left unchanged then.
+/// If the job cannot be resumed. It is then unchanged.
 pub fn resume(
     directory: &Path,
     changes: Changes<'_>,
@@ -136,7 +136,7 @@ pub(super) fn revise(
     Ok(())
 }
 
-/// The job in the state that its journal gives.
+/// Rebuilds the job's state by replaying its journal.
 pub(super) fn replayed(
     spec: JobSpec,
     record: &JobRecord,
@@ -184,7 +184,7 @@ pub(super) fn has_costs(record: &JobRecord) -> bool {
     record.domain.is_some() || record.subtasks.iter().any(|subtask| subtask.cells != 1)
 }
 
-/// The merge targets, if new ones are given.
+/// Validates new merge targets for a resumed job.
 fn other_targets(
     record: &JobRecord,
     merges: &[MergeTarget],
@@ -224,7 +224,7 @@ pub(super) fn check_kernel(record: &mut JobRecord, force: bool) -> Result<(), Se
     Ok(())
 }
 
-/// Reads the domain again, if results are merged onto its grid. Even by force its shape must not change.
+/// Rereads the domain and checks that it is unchanged. Even with `--force` its shape must not change.
 pub(super) fn check_domain(record: &JobRecord, force: bool) -> Result<Option<DomainFile>, SetupError> {
     let Some(identity) = &record.domain else { return Ok(None) };
     let path = identity.file.path.clone();
@@ -246,7 +246,7 @@ pub(super) fn check_domain(record: &JobRecord, force: bool) -> Result<Option<Dom
     Ok(Some(found))
 }
 
-/// Variables of a batch system's job: its devices, directories and numbers.
+/// Prefixes of the variables that belong to an enclosing batch job: its devices, directories and ids.
 const OF_A_BATCH_JOB: [&str; 8] = [
     "SLURM_",
     "PBS_",
@@ -258,8 +258,8 @@ const OF_A_BATCH_JOB: [&str; 8] = [
     "GPU_DEVICE_",
 ];
 
-/// Takes the batch job's variables from this run; with `--continue`, all that do not follow from the job's
-/// options.
+/// Replaces the stored batch job variables with this run's. With `--continue`, replaces all that do not follow from the
+/// job's options.
 fn renew(env: &mut Vec<Vec<u8>>, continues: bool, at: &Surroundings) {
     let begins = |var: &[u8], names: &[&str]| names.iter().any(|name| var.starts_with(name.as_bytes()));
     let is_new = |var: &[u8]| match continues {

@@ -1,4 +1,4 @@
-//! `--continue DIR` goes on only with the job that the command line describes.
+//! Checks that the job in the directory of `--continue` is the one that the command line describes.
 
 use super::resume::check_owner;
 use super::work::{Made, is_mesh, make};
@@ -15,7 +15,7 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-/// What differs, as the stored job has it, and as it was typed.
+/// What differs, with its stored value and its value on the command line.
 type Difference = (&'static str, String, String);
 
 /// Refuses a stored job with another command, list, domain or merge target than `typed`. Numbers of ranks, and other
@@ -37,7 +37,7 @@ pub fn check_same_job(
         .or_else(|| of_items(&record, typed))
         .or_else(|| of_merges(&record, typed, &at.cwd));
     let Some((what, stored, typed)) = difference else { return Ok(()) };
-    // A job that still runs is reported as that.
+    // Report a running job as running, rather than as different.
     Spool::resume(&dir)?;
     Err(SetupError::OtherJob { dir, what, stored, typed })
 }
@@ -50,7 +50,7 @@ fn of_command(
 ) -> Option<Difference> {
     let mut job = typed.clone();
     let made = find_parts(&mut job, at, false).ok().and_then(|()| subtasks(job, &at.cwd, machine));
-    // Words behind the shared ones are in the subtasks' arguments.
+    // Arguments after the shared ones are stored with the subtasks.
     let shared = made.as_ref().map_or(record.argv.len(), |made| made.shared_words);
     let words: Vec<&[u8]> = typed.kernel.iter().map(|word| word.as_bytes()).collect();
     let stored: Vec<&[u8]> = record.argv.iter().map(Vec::as_slice).collect();
@@ -93,7 +93,7 @@ fn subtasks(mut job: NewJob, cwd: &Path, machine: &mut Machine) -> Option<Made> 
     make(&job, cwd, &[], &mut || machine.topology()).ok()
 }
 
-/// The subtasks' own arguments and variables, without repetitions: those depend on the number of ranks.
+/// The subtasks' own arguments and variables, without consecutive repeats, whose number depends on the ranks.
 fn arguments(subtasks: &Subtasks) -> Vec<Vec<Entry<'_>>> {
     // A program's path depends on `--bcast`; its name as typed is among the arguments. A halo depends on its block.
     let counts = |entry: &Entry<'_>| match entry {

@@ -13,14 +13,14 @@ use std::io::{self, Seek, SeekFrom};
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-/// Bytes of a pipe that are kept, unless `DC_STDIN_KEEP` says another.
+/// Default limit on buffered pipe input; `DC_STDIN_KEEP` overrides it.
 pub const KEPT_BYTES: u64 = 64 << 20;
-/// The most that may be kept.
+/// Upper limit for `DC_STDIN_KEEP`.
 const KEPT_BYTES_MAX: u64 = 1 << 40;
 /// dcrun's own standard input, as a path that can be opened anew.
 const OWN: &str = "/proc/self/fd/0";
 
-/// What dcrun's own standard input is now.
+/// The kind of dcrun's own stdin.
 #[derive(Clone, Debug)]
 struct Own {
     found: Found,
@@ -47,7 +47,7 @@ fn look() -> Own {
     Own { found, terminal, device: matches!(kind, Ok(SFlag::S_IFCHR | SFlag::S_IFBLK)) }
 }
 
-/// What a new job's record stores of its standard input.
+/// Describes the ranks' stdin for a new job's record.
 #[must_use]
 pub fn found(options: &JobOptions) -> Found {
     let is_in_foreground = || tcgetpgrp(io::stdin()) == Ok(getpgrp());
@@ -75,10 +75,10 @@ fn stream_or(found: Found) -> Found {
     }
 }
 
-/// The source that the starter is told; with `Source::Relay`, dcrun reads its own standard input.
+/// The stdin source to send to the starter. With `Source::Relay`, dcrun reads its own stdin.
 ///
 /// # Errors
-/// When there is no such subtask, or a file cannot be opened.
+/// If there is no such subtask, or a file cannot be opened.
 pub fn source(record: &JobRecord, resumed: bool) -> Result<Source, SetupError> {
     let streams = &record.options.streams;
     let total = record.subtasks.len();
@@ -100,7 +100,7 @@ pub fn source(record: &JobRecord, resumed: bool) -> Result<Source, SetupError> {
             Ok(Source::At { path: path.as_os_str().as_bytes().to_vec(), offset: *offset, only })
         }
         (Found::File { offset, .. }, false) => {
-            // By the open descriptor, which stays the same if another file takes the name.
+            // Use the open descriptor, which stays the same if another file takes the name.
             let path = format!("/proc/{}/fd/0", std::process::id()).into_bytes();
             Ok(Source::At { path, offset: *offset, only })
         }
@@ -116,7 +116,8 @@ pub fn source(record: &JobRecord, resumed: bool) -> Result<Source, SetupError> {
     }
 }
 
-/// The same for ranks on other hosts, which cannot open a file of this one: dcrun reads it as its own standard input.
+/// Converts a file source for ranks on other hosts, which cannot open it: dcrun reads it as its own stdin and relays
+/// it.
 pub fn relayed(source: Source) -> Result<Source, SetupError> {
     let Source::At { path, offset, only } = source else { return Ok(source) };
     let path = Path::new(std::ffi::OsStr::from_bytes(&path));
@@ -130,7 +131,7 @@ pub fn relayed(source: Source) -> Result<Source, SetupError> {
     Ok(Source::Relay { only })
 }
 
-/// The standard input of the resume, in the place of a pipe that is gone.
+/// The resume's own stdin, which replaces the original pipe.
 fn again(options: &JobOptions) -> Option<Found> {
     Some(found(options)).filter(|found| *found != Found::Nothing)
 }
@@ -160,10 +161,10 @@ fn check_file(record: &JobRecord, pattern: &[u8]) -> Result<(), SetupError> {
     opened.map_err(|source| SetupError::Read { path, source })
 }
 
-/// How much of a pipe is kept.
+/// Parses `DC_STDIN_KEEP`: how much pipe input is buffered.
 ///
 /// # Errors
-/// When `DC_STDIN_KEEP` is no number of bytes.
+/// If the value is not a number of bytes.
 pub fn kept_bytes(given: Option<&std::ffi::OsStr>) -> Result<u64, SetupError> {
     let Some(given) = given else { return Ok(KEPT_BYTES) };
     let bad = || SetupError::StdinKeep { given: given.to_string_lossy().into_owned() };

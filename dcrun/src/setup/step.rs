@@ -1,4 +1,5 @@
-//! Makes the job of a step of srun. Unlike dcrun's kernels, its program is neither hashed nor required to be on this host.
+//! Prepares the job for an srun step. Unlike dcrun's kernels, its program is neither hashed nor required to exist on
+//! this host.
 
 use super::cluster::ClusterJob;
 use super::mpi::{self, Launcher};
@@ -19,7 +20,7 @@ pub struct NewStep {
     pub argv: Vec<OsString>,
     pub cwd: PathBuf,
     pub vars: Vec<(OsString, OsString)>,
-    /// With the ranks, their cores and their streams.
+    /// The job options, including ranks, cores and streams.
     pub options: JobOptions,
     pub nodes: NodeWants,
 }
@@ -31,7 +32,7 @@ pub fn program(name: &OsString, cwd: &Path, at: &Surroundings) -> PathBuf {
 }
 
 /// # Errors
-/// When its input cannot be read.
+/// If the step's input cannot be read.
 pub fn new(step: NewStep, view: &View, at: &Surroundings) -> Result<ClusterJob, SetupError> {
     let NewStep { name, argv, cwd, vars, mut options, nodes } = step;
     let path = program(&argv[0], &cwd, at);

@@ -22,43 +22,43 @@ use std::path::{Path, PathBuf};
 /// The most bytes of arguments a subtask may add.
 const ARGUMENT_BYTES_MAX: usize = 1 << 20;
 
-/// The subtasks of a new job, and what was found out while making them.
+/// The subtasks of a new job, and what was learned while building them.
 #[derive(Debug)]
 pub struct Made {
     pub subtasks: Subtasks,
     pub ranks: u32,
     pub domain: Option<DomainFile>,
-    /// The identity of the list.
+    /// The identity of the subtask list file.
     pub list: Option<FileIdentity>,
-    /// The whole domain, if it is in no regular file: what a pipe gave, or the parts of a mesh.
+    /// The domain's bytes, if no regular file holds them: read from a pipe, or the parts of a mesh.
     pub piped: Option<Vec<u8>>,
     /// A number of blocks with a shorter predicted run time.
     pub better_split: Option<u32>,
     /// How many of the kernel's words all subtasks share; the others precede each subtask's own arguments.
     pub shared_words: usize,
-    /// What the user should know about a list or a domain, a line each.
+    /// Notes for the user about the list or domain, one per line.
     pub notes: Vec<String>,
 }
 
 impl Made {
-    /// For these subtasks, in this many lanes.
+    /// For these subtasks on this many ranks.
     fn new(job: &NewJob, subtasks: Subtasks, ranks: u32) -> Self {
         let shared_words = job.kernel.len();
         let (domain, list, piped, better_split, notes) = (None, None, None, None, Vec::new());
         Self { subtasks, ranks, domain, list, piped, better_split, shared_words, notes }
     }
 
-    /// The words that all ranks are given.
+    /// The command line shared by all ranks.
     pub fn argv(&self, job: &NewJob) -> Vec<Vec<u8>> {
         job.kernel.iter().take(self.shared_words).map(|word| word.as_bytes().to_vec()).collect()
     }
 }
 
-/// Makes the subtasks. The topology is asked for only where a number depends on it. `nodes`: in a cluster the cores
-/// of each node that the job may have, the most first.
+/// Builds the subtasks. The topology is queried only if a number depends on it. `nodes`: in a cluster, the cores of
+/// each eligible node, in descending order.
 ///
 /// # Errors
-/// When a file cannot be read or used, or too many cores are asked for.
+/// If a file cannot be read or used, or too many cores are requested.
 pub fn make(job: &NewJob, cwd: &Path, nodes: &[u32], topology: Machine<'_>) -> Result<Made, SetupError> {
     let mut is_first = true;
     let mut made = mpi::make_programs(job, |job| {
@@ -91,7 +91,7 @@ fn of_one_program(job: &NewJob, cwd: &Path, topology: Machine<'_>) -> Result<Mad
             };
             let list = dc_lists::read_as(Format::of(extension, &bytes), &bytes, &wishes);
             let identity = Some(dc_spool::hash::identify_bytes(&path, &bytes));
-            // It may be long, and is not needed any more.
+            // The list may be large, so free it early.
             drop(bytes);
             listed(job, &path, list, topology).map(|made| Made { list: identity, ..made })
         }
@@ -131,7 +131,7 @@ fn of_one_program(job: &NewJob, cwd: &Path, topology: Machine<'_>) -> Result<Mad
     }
 }
 
-/// Gives subtasks without a memory need of their own the one that was given for all.
+/// Applies the default memory to subtasks that do not specify their own.
 fn with_memory(subtasks: Subtasks, memory: Memory) -> Result<Subtasks, SetupError> {
     if memory == Memory::Each(0) {
         return Ok(subtasks);
@@ -160,7 +160,8 @@ fn plain(job: &NewJob, topology: Machine<'_>) -> Result<Made, SetupError> {
     Ok(Made::new(job, Subtasks::plain(ranks, 1, job.options.cores).unwrap_or_default(), ranks))
 }
 
-/// What `-c` counts: cores, or hardware threads if ranks are bound to those. Numbered CPUs are counted later.
+/// The number of units that `-c` counts: cores, or hardware threads if ranks are bound to those. Numbered CPUs are
+/// counted later.
 fn allowed_cores(job: &NewJob, topology: &Topology) -> u32 {
     count_units(topology, job.options.bind.as_ref().unwrap_or(&Bind::Core))
 }
@@ -205,9 +206,9 @@ fn listed(
     Ok(Made { shared_words, notes, ..Made::new(job, subtasks, ranks) })
 }
 
-/// A list's items, whose memory is given back as they are taken: a long list is never there twice.
+/// Iterates over a list while freeing it in chunks, so that a long list is never in memory twice.
 fn in_pieces(mut list: Vec<Subtask>) -> impl Iterator<Item = Subtask> {
-    // Small enough for the heap, which larger ones would leave in holes.
+    // Small enough not to fragment the heap.
     const PIECE: usize = 1 << 10;
     let mut pieces = Vec::new();
     while list.len() > PIECE {
@@ -221,7 +222,7 @@ fn in_pieces(mut list: Vec<Subtask>) -> impl Iterator<Item = Subtask> {
 /// How to ask for fewer cores; a number in a list's third column may be meant as an argument.
 const IN_LIST: &str = "-c or in the list, where an argument that is a number must be quoted";
 
-/// The bytes of a list, and its name.
+/// Reads a list. Returns its name for messages, and its bytes.
 fn read_list(file: &Path, cwd: &Path) -> Result<(PathBuf, Vec<u8>), SetupError> {
     if file.as_os_str() == "-" {
         return Ok(("standard input".into(), let_end(read_stdin)?));
@@ -317,7 +318,7 @@ fn unusable(path: &Path) -> impl Fn(DomainFileError) -> SetupError {
     }
 }
 
-/// The variables that tell a subtask of its halo.
+/// The environment variables that describe a subtask's halo.
 pub(super) fn halo_variables(halo: Option<Halo>, block: Block, domain: &Domain) -> Args {
     let both = |halo: Halo| {
         [
@@ -329,7 +330,7 @@ pub(super) fn halo_variables(halo: Option<Halo>, block: Block, domain: &Domain) 
     halo.into_iter().flat_map(both).map(|(name, value)| format!("{mark}{name}={value}")).collect()
 }
 
-/// Whether a job's domain is the parts of a mesh, and no grid.
+/// Whether a job's domain is a partitioned mesh rather than a grid.
 pub(super) fn is_mesh(domain: &dc_model::job::DomainIdentity) -> bool {
     domain.selection == dc_model::domain::mesh::Parts::selection().to_string()
 }

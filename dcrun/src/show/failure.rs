@@ -1,11 +1,11 @@
-//! The one line about a rank that failed: which, how, and whether it is tried again.
+//! Formats the one-line message about a failed rank: which, how, and whether it is retried.
 
 use dc_model::{Attempt, LaunchStage, Outcome, Rank, RestartOn, SubtaskId};
 use dcsched_core::job::NextStart;
 use nix::errno::Errno;
 use nix::sys::signal::Signal;
 
-/// The contents of that line.
+/// The contents of the message about a failed rank.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Failure {
     pub rank: Rank,
@@ -16,25 +16,25 @@ pub struct Failure {
     pub host: String,
     pub program: String,
     pub outcome: Outcome,
-    /// Whether the kernel killed something for want of memory meanwhile.
+    /// Whether the OOM killer ended any process during the attempt.
     pub memory_short: bool,
     pub then: Then,
-    /// Whether the other ranks are stopped because of it.
+    /// Whether the other ranks are stopped because of this failure.
     pub stops_others: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Then {
     Restart(NextStart),
-    /// All of this number of restarts are used up.
+    /// All restarts, this many, are used up.
     NoRestartsLeft(u32),
     /// A status without a new checkpoint or progress: another attempt would end the same way.
     NoAdvance,
-    /// The user wants only other failures tried again.
+    /// `--restart-on` does not include this kind of failure.
     NotAsked(RestartOn),
-    /// It knows nothing of dc, and may have written files.
+    /// The program does not use dc's checkpoints, and a restart could overwrite its files.
     FilesProtected,
-    /// It could not be executed, and another try would not help.
+    /// The program could not be executed, and a retry would not help.
     CannotExecute,
     /// The job is being stopped.
     Stopping,
@@ -58,7 +58,7 @@ pub fn line(f: &Failure) -> String {
     line
 }
 
-/// How it ended, with the file if that could not be executed.
+/// Describes how the attempt ended, naming the program if it could not be executed.
 fn how(f: &Failure) -> String {
     let Outcome::NotLaunched { stage: LaunchStage::Exec, errno } = f.outcome else {
         let how = outcome(f.outcome);
@@ -71,7 +71,7 @@ fn how(f: &Failure) -> String {
     };
     let error = std::io::Error::from_raw_os_error(errno);
     match Errno::from_raw(errno) {
-        // The file existed before the job began, so mostly the interpreter in its first line is missing.
+        // The file existed when the job started, so usually the interpreter in its first line is missing.
         Errno::ENOENT => {
             format!("cannot execute {}: {error}: it, or its interpreter, is not there", f.program)
         }

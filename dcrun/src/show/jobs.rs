@@ -1,4 +1,4 @@
-//! The jobs of a user on this machine, as a table and as objects.
+//! Formats `dcrun --list`: a user's jobs on this machine, as a table or as JSON events.
 
 use crate::events::{self, Event};
 use crate::history::Past;
@@ -6,7 +6,7 @@ use crate::tools::{Column, Now, draw};
 use dc_client::report::Standing;
 use dc_model::shell::quoted;
 
-/// How far a job got, and its word.
+/// The name of a job's state.
 fn state(past: &Past) -> &'static str {
     past.standing.map_or("unknown", |standing| standing.state.word())
 }
@@ -28,7 +28,7 @@ fn files(past: &Past) -> String {
     }
 }
 
-/// A row: a job, and when its last run began.
+/// A table row: a job, and when its last run started.
 type Row<'a> = (&'a Past, String);
 
 #[must_use]

@@ -3,7 +3,7 @@
 use super::amount::duration;
 use std::time::Duration;
 
-/// The job's own time limit, or the end of the Slurm job, whichever is earlier, against the predicted time.
+/// Warns if the predicted time exceeds the job's own limit or the end of the Slurm job, whichever is earlier.
 #[must_use]
 pub fn line(
     predicted_ns: u64,

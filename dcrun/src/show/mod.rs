@@ -1,4 +1,4 @@
-//! dcrun's texts, one file a subject: values are turned into text, nothing is written here.
+//! Formats dcrun's texts, one subject per file. Nothing is printed here.
 
 pub mod balance;
 pub mod failure;

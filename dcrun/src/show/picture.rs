@@ -22,7 +22,7 @@ const COLOURS: [[u8; 3]; 7] = [
     [0xa6, 0xd0, 0x82],
 ];
 
-/// The first row of the grid is at the top.
+/// Writes the plan's blocks as a PNG, with the first row of the grid at the top.
 pub fn write(domain: &Domain, blocks: &[Block], out: impl Write) -> std::io::Result<()> {
     let longer = domain.nx().max(domain.ny());
     // A cell is a whole number of pixels, or a pixel shows one cell of several.

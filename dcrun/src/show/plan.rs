@@ -13,7 +13,7 @@ use dc_model::{CpuSet, Subtask, SubtaskId, Topology, args};
 use dc_spool::files::shown;
 use std::io::{self, Write};
 
-/// The whole page: the head, the machine, one line a subtask, and the summary.
+/// Writes the plan as text: header, machine, one line per subtask, and summary.
 pub fn page(
     record: &JobRecord,
     plan: &Plan,
@@ -87,7 +87,7 @@ fn summary(record: &JobRecord, plan: &Plan) -> Vec<String> {
     lines
 }
 
-/// The largest rectangle: a kernel that allocates its whole block needs memory for that.
+/// Describes the largest rectangle: a kernel that allocates its whole block needs memory for that.
 fn largest(record: &JobRecord) -> Option<String> {
     let areas = || record.subtasks.iter().filter_map(|subtask| subtask.block).map(|block| block.area());
     let most = areas().max()?;
@@ -139,7 +139,7 @@ fn programs(record: &JobRecord) -> Vec<(String, String)> {
     equal.into_iter().map(line).collect()
 }
 
-/// The plan as objects: one for the whole, then one for each subtask.
+/// The plan as JSON events: one for the job, then one per subtask.
 pub fn all_events<'a>(record: &'a JobRecord, plan: &'a Plan) -> impl Iterator<Item = Event<'a>> {
     let head = Event::Plan {
         name: &record.name,
@@ -177,7 +177,7 @@ pub fn all_events<'a>(record: &'a JobRecord, plan: &'a Plan) -> impl Iterator<It
     std::iter::once(head).chain(subtasks)
 }
 
-/// The plan's events as lines without times: the machine follows the plan.
+/// Writes the plan's events without timestamps. The `machine` events follow the `plan` event.
 pub fn events(record: &JobRecord, plan: &Plan, found: &Found, out: &mut dyn Write) -> io::Result<()> {
     let mut all = all_events(record, plan);
     all.next().into_iter().try_for_each(|event| out.write_all(&events::line(&event, None)))?;
@@ -222,7 +222,7 @@ fn in_time(forecast: &Forecast) -> String {
     )
 }
 
-/// How long ago that was.
+/// Formats a Unix time as "… ago".
 fn ago(then_s: u64) -> String {
     let now_s =
         std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).map_or(0, |now| now.as_secs());

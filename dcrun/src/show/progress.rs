@@ -1,8 +1,8 @@
-//! How far a job is, in numbers and in words.
+//! A job's progress, as numbers and as text.
 
 use super::amount::{count, counted, duration, percent, plural};
 
-/// How far a job is.
+/// A snapshot of a job's progress.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Progress {
     /// Whether each rank has one subtask.
@@ -12,7 +12,7 @@ pub struct Progress {
     pub done: u64,
     pub total: u64,
     pub running: u64,
-    /// Subtasks that failed for good.
+    /// Subtasks that failed permanently.
     pub failed: u64,
     /// Cells done, with those that running subtasks report.
     pub cells_done: u64,
@@ -37,7 +37,7 @@ impl Progress {
         }
     }
 
-    /// Whether cells tell more than the number of subtasks does.
+    /// Whether cells carry more information than the number of subtasks.
     fn has_cells(&self) -> bool {
         self.cells_total != self.total
     }

@@ -1,4 +1,4 @@
-//! A report, as lines and as an object.
+//! Formats a job's report, as text and as a JSON event.
 
 use super::amount::{count, counted, measured, plural};
 use crate::events::{Event, SlowestObject};
@@ -7,7 +7,7 @@ use dc_client::report::{Place, Report, Resized, Slowest, Standing, State, Why};
 use dc_model::job::Subtasks;
 use dc_model::size;
 
-/// The lines; `host` names a cluster's node.
+/// The report as text lines. `host` names a cluster's node.
 #[must_use]
 pub fn lines(subtasks: &Subtasks, report: &Report, host: &dyn Fn(u32) -> String) -> Vec<String> {
     let mut lines = vec![first(report), second(report)];
@@ -32,7 +32,7 @@ pub fn resized(resized: &Resized) -> impl Iterator<Item = String> {
     memory.into_iter().chain(line("time", resized.time_raises, format!("{} s", resized.time_most_s), time))
 }
 
-/// What a learned split would save.
+/// Describes what a learned split would save.
 #[must_use]
 pub fn saving(Saving { split, predicted_ns, saved_ns }: &Saving) -> String {
     let share = *saved_ns as f64 / (saved_ns + predicted_ns) as f64;
@@ -43,7 +43,7 @@ pub fn saving(Saving { split, predicted_ns, saved_ns }: &Saving) -> String {
     )
 }
 
-/// What became of the job.
+/// Describes the job's state and how many subtasks are done.
 #[must_use]
 pub fn standing(standing: &Standing) -> String {
     let Standing { state, done, failed, total } = *standing;

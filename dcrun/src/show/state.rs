@@ -1,10 +1,10 @@
-//! The state of a job at the first Ctrl-C: how far it is, and what runs.
+//! Formats the status shown at the first Ctrl-C: the job's progress and its running ranks.
 
 use super::amount::{count, duration};
 use super::progress::Progress;
 use dc_model::{Attempt, Rank, SubtaskId};
 
-/// The most running ranks that are listed.
+/// Limit on the running ranks that are listed.
 const ROWS_MAX: usize = 20;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -17,7 +17,7 @@ pub struct Row {
     /// Cells done, if the rank reports them.
     pub cells_done: Option<u64>,
     pub cells: u64,
-    /// For how long it has run.
+    /// Run time so far, in ns.
     pub ran_ns: u64,
 }
 

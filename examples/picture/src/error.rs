@@ -1,4 +1,4 @@
-//! What can go wrong, in one line each.
+//! The errors of dc-picture, one line each.
 
 use dc_gather::npy::NpyError;
 use dc_gather::{CheckError, FillError};

@@ -8,7 +8,7 @@ use std::fs::File;
 use std::io::BufReader;
 use std::path::Path;
 
-/// What is known of a grid before it is drawn.
+/// The shape and value statistics of a grid.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct Survey {
     pub nx: u64,

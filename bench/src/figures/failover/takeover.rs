@@ -18,8 +18,8 @@ const QUEUED: u64 = 100_000;
 /// Slurm's timeouts as low as dc's `takeover`.
 const TUNED: &str = "SlurmctldTimeout=3\nMessageTimeout=2\nTCPTimeout=1";
 
-/// Begins a submission four times a second, so that no command's own waits count, and ends all at the first
-/// that is accepted.
+/// Starts a submission four times a second, so that no command's own retries count, and ends all of them once one is
+/// accepted.
 const PROBES: &str =
     "while :; do ($0 -H -o /dev/null --wrap true >/dev/null && echo accepted && kill 0) & sleep 0.25; done";
 
@@ -31,7 +31,7 @@ pub fn measure(setting: &Setting, of_dc: bool, of_slurm: bool, targets: &mut Vec
     let slurm = |conf: &str, repeats: usize| (0..repeats).filter_map(|_| slurm(conf)).collect::<Vec<_>>();
     let queued = if setting.quick { 1000 } else { QUEUED };
     let ([killed, off], long, tuned, default) = std::thread::scope(|scope| {
-        // It waits for two minutes, and needs almost no CPU.
+        // Slurm with default timeouts waits two minutes and needs almost no CPU, so it runs in parallel.
         let default = scope.spawn(|| slurm("", usize::from(of_slurm && !setting.quick)));
         let short = of_dc.then(|| dc(setting.repeats(6), 0)).flatten().unwrap_or_default();
         let long = of_dc.then(|| dc(setting.repeats(2), queued)).flatten().unwrap_or_default().concat();
@@ -100,7 +100,7 @@ fn dc(repeats: usize, queued: u64) -> Option<[Vec<f64>; 2]> {
     Some(times)
 }
 
-/// The backup runs on the first node, and shares the primary's state directory.
+/// Times Slurm's fail-over. The backup runs on the first node and shares the primary's state directory.
 fn slurm(conf: &str) -> Option<f64> {
     let what = "Slurm's fail-over";
     let slurm = Slurm::start(what, By::Parents, 2, &format!("SlurmctldHost=n2\n{conf}"))?;

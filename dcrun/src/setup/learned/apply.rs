@@ -1,4 +1,4 @@
-//! Changes a new job by what was measured: its blocks, if that is asked for, and the order of its subtasks.
+//! Adjusts a new job to measured times: its blocks, on request, and the order of its subtasks.
 
 use super::times::{self, Times};
 use super::{is_worth, longest_first_ns};
@@ -14,15 +14,16 @@ use dcsched_core::cost::{makespan, order};
 use dcsched_core::field::{self, Shape};
 use dcsched_core::partition::Splitter;
 
-/// What was done to a job.
+/// How measured times changed a job.
 #[derive(Default, Debug)]
 pub struct Applied {
     pub has_other_blocks: bool,
-    /// A line for the user.
+    /// A message for the user.
     pub note: Option<String>,
 }
 
-/// `cores`: those that the job may use; asked for only if there are times.
+/// Applies the stored timings to a new job. `cores` returns the job's usable cores, and is called only if there are
+/// timings.
 pub fn apply(
     record: &mut JobRecord,
     domain: Option<&Domain>,
@@ -90,7 +91,7 @@ pub(super) fn too_large(option: &str) -> String {
     )
 }
 
-/// Subtasks that run at a time.
+/// The number of subtasks that run concurrently.
 fn slots(record: &JobRecord, cores: u32) -> u32 {
     let options = &record.options;
     let fitting =
@@ -98,7 +99,7 @@ fn slots(record: &JobRecord, cores: u32) -> u32 {
     options.ranks.min(fitting).max(1)
 }
 
-/// Returns whether blocks had to change.
+/// Enforces `--max-area`. Returns whether the blocks had to change.
 fn bound(
     record: &mut JobRecord,
     (domain, halo): (&Domain, Option<Halo>),
@@ -121,7 +122,7 @@ fn bound(
     Ok(true)
 }
 
-/// Gives the subtasks as many other blocks, which come in the order of their cuts.
+/// Replaces the subtasks' blocks with as many new ones, given in the order of their cuts.
 fn replace(record: &mut JobRecord, (domain, halo): (&Domain, Option<Halo>), mut blocks: Vec<Block>) {
     // As for the first split: neighbours have near numbers only in an MPI job whose merges do not show the order.
     if record.options.mpi.is_none() || !record.options.merges.iter().all(|merge| merge.kind.is_grid()) {
@@ -146,8 +147,8 @@ fn is_sooner(record: &JobRecord, expected: &[u64], slots: u32) -> bool {
     is_worth(u64::try_from(usual).unwrap_or(u64::MAX), longest_first_ns(expected, slots))
 }
 
-/// Lets a block that was slow on one core start first or last, in turns, so that it gets another core. Returns
-/// whether there is one.
+/// Moves a block that was slow on one core to start first or last, alternating between runs, so that it gets another
+/// core. Returns whether there is such a block.
 fn move_doubted(known: &Measurements, record: &JobRecord, slots: u32, expected: &mut [u64]) -> bool {
     let doubted = known.runs.last().into_iter().flatten().filter(|timing| timing.is_doubted);
     let block = doubted.max_by_key(|timing| timing.ns).and_then(|timing| timing.blocks.first());

@@ -17,7 +17,7 @@ use dcsched_core::field::{self, Shape};
 use std::io::{BufWriter, Write};
 use std::path::Path;
 
-/// Subtasks that are shorter on average show mostly the time of their launch.
+/// Below this mean run time, timings show mostly launch overhead.
 const MEAN_NS_MIN: u64 = 10_000_000;
 
 /// How the user would ask for a learned split of this job.
@@ -39,7 +39,7 @@ impl Learnable {
     }
 }
 
-/// What a learned split is predicted to save.
+/// The time that a learned split is predicted to save.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Saving {
     /// The value of `--split`.
@@ -48,18 +48,18 @@ pub struct Saving {
     pub saved_ns: u64,
 }
 
-/// What came of a run's times.
+/// The outcome of saving a run's timings.
 #[derive(Default, Debug)]
 pub struct Kept {
     pub saving: Option<Saving>,
-    /// Why the times are not stored.
+    /// Why the timings could not be stored.
     pub trouble: Option<CostError>,
     /// Why the file of `--save-cost` was not written.
     pub unsaved: Option<SetupError>,
 }
 
 impl Learning {
-    /// For a job whose subtasks are all done. `host` names a cluster's node.
+    /// Saves the subtask timings of a job whose subtasks are all done. `host` names a cluster's node.
     pub fn keep_times(
         &mut self,
         record: &JobRecord,
@@ -155,7 +155,7 @@ pub fn check_target(
     NewFile::at_target(file).map(drop).map_err(|error| SetupError::Cost(format!("--save-cost: {error}")))
 }
 
-/// Writes what earlier runs have measured.
+/// Writes the costs measured by earlier runs to the file of `--save-cost`.
 pub fn save_known(
     file: &Path,
     record: &JobRecord,

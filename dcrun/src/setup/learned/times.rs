@@ -12,7 +12,7 @@ use dcsched_core::field;
 use std::collections::BTreeMap;
 use std::os::unix::ffi::OsStrExt;
 
-/// The file of a job's times.
+/// The file that stores a job's per-subtask timings.
 #[derive(Debug)]
 pub struct Times {
     dir: Option<CostDir>,
@@ -20,7 +20,7 @@ pub struct Times {
 }
 
 impl Times {
-    /// `None` for a job that is too large.
+    /// Returns `None` for a job that is too large.
     pub fn of(record: &JobRecord, at: &Surroundings) -> Option<Self> {
         let mut key = kernel(record).0.to_le_bytes().to_vec();
         match grid(record) {
@@ -49,7 +49,7 @@ impl Times {
         Some(Self { dir: directory(at), name: identify_bytes(&record.kernel.path, &key).hash })
     }
 
-    /// Empty if nothing was measured.
+    /// Reads the timings; empty if nothing was measured.
     pub fn read(&self) -> Result<Measurements, CostError> {
         Ok(self.dir.as_ref().map_or(Ok(None), |dir| dir.read_times(self.name))?.unwrap_or_default())
     }
@@ -59,7 +59,7 @@ impl Times {
     }
 }
 
-/// Whether subtasks differ in anything that a later run can know them by.
+/// Whether a later run can tell the subtasks apart.
 pub fn are_distinct(record: &JobRecord) -> bool {
     let first = record.subtasks.iter().next();
     record.options.mpi.is_some() || record.domain.is_some() || first.is_some_and(|it| !is_anonymous(it))
@@ -106,7 +106,7 @@ pub fn predict(known: &Measurements, record: &JobRecord, domain: Option<&Domain>
     Some(on_one_core.into_iter().zip(record.subtasks.iter()).map(each).collect())
 }
 
-/// A subtask that is new takes as long for a cell as the others.
+/// Predicts the times of a list's subtasks. A new subtask is assumed to take as long per cell as the others.
 fn of_list(known: &Measurements, record: &JobRecord) -> Option<Vec<u64>> {
     let newest: BTreeMap<u64, u64> =
         known.runs.iter().flatten().map(|timing| (timing.key, timing.ns)).collect();
@@ -119,7 +119,7 @@ fn of_list(known: &Measurements, record: &JobRecord) -> Option<Vec<u64>> {
     (2 * found().count() >= all.iter().filter(|it| it.1 > 0).count()).then(|| times.collect())
 }
 
-/// A run's times as they are kept. The blocks of an MPI rank have one time together.
+/// Converts a run's times to their stored form. The blocks of one MPI rank share one time.
 pub fn timings(record: &JobRecord, took: &[Took], host: &dyn Fn(u32) -> String) -> Vec<Timing> {
     let has_blocks = grid(record).is_some();
     let mut all: BTreeMap<u32, Timing> = BTreeMap::new();

@@ -1,35 +1,35 @@
-//! The libraries that an ELF file needs. Reads only headers and the dynamic section, and the symbol table
-//! where no library tells. Safe for any content: reads stay in bounds, or give nothing.
+//! Reads which libraries an ELF file needs. Reads only the headers and the dynamic section, and the symbol table if no
+//! library identifies the MPI. Safe for any content: reads stay in bounds or return nothing.
 
 use object::elf::{self, FileHeader32, FileHeader64};
 use object::read::elf::{Dyn, FileHeader, ProgramHeader, SectionHeader, Sym};
 use object::{Endianness, FileKind, ReadRef};
 
-/// Libraries of one file that are looked at.
+/// Limit on the needed libraries examined per file.
 const NEEDED_MAX: usize = 256;
 /// The longest table of strings that is read, in bytes.
 const STRINGS_BYTES_MAX: u64 = 64 << 20;
-/// Entries of a dynamic section that are looked at.
+/// Limit on the dynamic section entries examined.
 const DYNAMIC_MAX: usize = 4096;
 
 const SPAWN: &[u8] = b"comm_spawn";
 
-/// Facts about a program or a library.
+/// Dynamic linking information of a program or library.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Facts {
-    /// Whether it is a 64-bit file.
+    /// Whether the file is 64-bit.
     pub is_64: bool,
-    /// The names of the libraries it needs.
+    /// DT_NEEDED: the names of the needed libraries.
     pub needed: Vec<String>,
-    /// Directories in which they are looked for before anything else. Only without a run path.
+    /// DT_RPATH: directories searched first, but only if there is no DT_RUNPATH.
     pub rpath: Vec<String>,
-    /// Directories in which they are looked for.
+    /// DT_RUNPATH: directories searched for the needed libraries.
     pub runpath: Vec<String>,
-    /// Whether it imports MPI_Comm_spawn, by its name in any language.
+    /// Whether the file imports MPI_Comm_spawn, under its name in any language.
     pub names_spawn: bool,
 }
 
-/// Reads the facts; `None` where it is no ELF file, or one that cannot be read.
+/// Reads the dynamic linking information; `None` if the data is not a readable ELF file.
 pub fn facts<'d, R: ReadRef<'d>>(data: R) -> Option<Facts> {
     match FileKind::parse(data).ok()? {
         FileKind::Elf32 => read::<FileHeader32<Endianness>, R>(data),
@@ -52,7 +52,7 @@ fn read<'d, E: FileHeader<Endian = Endianness>, R: ReadRef<'d>>(data: R) -> Opti
     let endian = header.endian().ok()?;
     let segments = header.program_headers(endian, data).ok()?;
     let mut facts = Facts { is_64: header.is_type_64(), ..Facts::default() };
-    // A program without one is linked statically.
+    // A program without a dynamic section is linked statically.
     let Some(dynamic) = segments.iter().find_map(|segment| segment.dynamic(endian, data).ok().flatten())
     else {
         return Some(facts);

@@ -13,25 +13,25 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The variable that names another program.
+/// The environment variable that names another gather program.
 const VARIABLE: &str = "DC_GATHER";
 /// The names of libraries with MPICH's binary interface.
 const LIKE_MPICH: [&str; 3] = ["libmpi.so.12", "libmpich.so.12", "libmpi.so.0"];
-/// Runs a command. Its errors go to the file `$1` on the nodes that see it.
+/// Shell script that runs a command, appending its stderr to the file `$1` on the nodes that see it.
 const LOGGED: &str = r#"[ ! -w "$1" ] || exec 2>>"$1"; shift; exec "$@""#;
 
-/// A dcgather, and how it is started.
+/// A dcgather executable, and how it is started.
 #[derive(Debug)]
 pub struct Gatherer {
     pub program: PathBuf,
-    /// The directory, variables and limits of its ranks.
+    /// The directory, variables and limits of dcgather's ranks.
     at: Surroundings,
     /// The kernel's MPI library, if dcgather knows it by another name.
     preloaded: Option<PathBuf>,
 }
 
 impl Gatherer {
-    /// The one for the kernel's MPI. `takes_any`: else one for another MPI.
+    /// Finds the dcgather for the kernel's MPI. With `takes_any`, falls back to one for another MPI.
     pub fn find(job: &JobRecord, takes_any: bool) -> Result<Self, String> {
         let with = |program| Self { program, at: surroundings(job), preloaded: None };
         if let Some(named) = std::env::var_os(VARIABLE).filter(|named| !named.is_empty()) {
@@ -83,7 +83,7 @@ impl Gatherer {
         self.at.vars.push((name.into(), value));
     }
 
-    /// The job of so many ranks. `timeout`: for their start, and for each step of the transfer.
+    /// Builds the gather job with this many ranks. `timeout` applies to their start and to each step of the transfer.
     pub fn job(
         mut self,
         arguments: [&OsStr; 2],
@@ -135,7 +135,7 @@ fn installed(family: MpiFamily) -> Option<PathBuf> {
     places.iter().map(|place| place.join(format!("dcgather-{}", family.word()))).find(|file| file.is_file())
 }
 
-/// What the job's ranks start with.
+/// The environment that the job's ranks start with.
 fn surroundings(job: &JobRecord) -> Surroundings {
     let var = |entry: &Vec<u8>| {
         let (name, value) = entry.split_at(entry.iter().position(|byte| *byte == b'=')?);

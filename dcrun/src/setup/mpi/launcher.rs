@@ -12,9 +12,9 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// How long a launcher may take to say its version.
+/// How long a launcher may take to print its version.
 const VERSION_MS_MAX: u16 = 5_000;
-/// How much of its output is read.
+/// Limit on the version output that is read.
 const SAID_BYTES_MAX: u64 = 64 << 10;
 /// Names that any MPI's launcher may have.
 const ANY: [&str; 2] = ["mpirun", "mpiexec"];
@@ -38,7 +38,7 @@ pub struct Places<'a> {
 }
 
 impl Places<'_> {
-    /// The directories in their order.
+    /// The directories to search, in order.
     fn directories(&self) -> Vec<PathBuf> {
         let path = self.path.unwrap_or(OsStr::new("/usr/local/bin:/usr/bin:/bin"));
         let beside = self.library.and_then(programs_beside);
@@ -79,7 +79,7 @@ fn program(directory: &Path, name: &str) -> Option<PathBuf> {
     (file.is_file() && access(&file, AccessFlags::X_OK).is_ok()).then_some(file)
 }
 
-/// The family that the launcher's own output names, within a time limit.
+/// Identifies a launcher's MPI family from its `--version` output, with a timeout.
 fn whose(launcher: &Path) -> Option<MpiFamily> {
     let mut child = Command::new(launcher)
         .arg("--version")
@@ -98,7 +98,7 @@ fn whose(launcher: &Path) -> Option<MpiFamily> {
     let ended = child.wait().ok()?.code().is_some();
     let mut said = Vec::new();
     let pipe = child.stdout.take().filter(|_| ended)?;
-    // Its output is in the pipe; other holders of the pipe are not waited for.
+    // The output is already in the pipe; do not wait for other holders of the pipe.
     fcntl(&pipe, FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).ok()?;
     let _ = pipe.take(SAID_BYTES_MAX).read_to_end(&mut said);
     let said = String::from_utf8_lossy(&said).to_lowercase();

@@ -1,5 +1,5 @@
-//! Finds the libraries that a program needs, as its loader would, as far as that helps to recognise an MPI.
-//! Bounded in files and levels; missing ones are skipped, as they may be found in ways that no file tells.
+//! Resolves a program's libraries as its loader would, far enough to recognise an MPI. The numbers of files and levels
+//! are bounded. Missing libraries are skipped, as they may be found in ways that no file shows.
 
 use super::elf::{Facts, facts};
 use object::ReadCache;
@@ -14,9 +14,9 @@ const CACHE_BYTES_MAX: u64 = 64 << 20;
 const CACHE_MAGIC: &[u8] = b"glibc-ld.so.cache1.1";
 const CACHE_HEADER_BYTES: usize = 48;
 const CACHE_ENTRY_BYTES: usize = 24;
-/// Where every loader looks at last.
+/// The directories that every loader searches last.
 const DEFAULT: [&str; 4] = ["/lib64", "/usr/lib64", "/lib", "/usr/lib"];
-/// Libraries that need no MPI, on any system: not opened.
+/// System libraries that never need an MPI, and so are not opened.
 const PLAIN: &[&str] = &[
     "ld-linux",
     "libc.so",
@@ -35,11 +35,11 @@ const PLAIN: &[&str] = &[
     "linux-vdso",
 ];
 
-/// Finds libraries, and looks into them.
+/// Resolves and inspects shared libraries.
 #[derive(Debug)]
 pub struct Libraries<'a> {
     library_path: Vec<&'a str>,
-    /// The loader's list, by name; read when it is first needed.
+    /// The contents of ld.so.cache, by name; read on first use.
     cache: Option<BTreeMap<String, PathBuf>>,
     seen: BTreeSet<String>,
     opened: usize,
@@ -53,8 +53,8 @@ impl<'a> Libraries<'a> {
         Self { library_path, cache: None, seen: BTreeSet::new(), opened: 0 }
     }
 
-    /// Walks through all libraries that `program` needs, nearest first; gives the first answer of `wanted`, with the
-    /// library's name and, where it is found, its file.
+    /// Searches the libraries that `program` needs, breadth first. Returns the first match of `wanted`, with the
+    /// library's name and, if found, its file.
     pub fn find<T>(
         &mut self,
         program: &Path,
@@ -84,7 +84,7 @@ impl<'a> Libraries<'a> {
         None
     }
 
-    /// The library's facts, if it can be found.
+    /// The link information of a library, if it can be found.
     pub fn facts_of(&mut self, name: &str, program: &Path, own: &Facts) -> Option<Facts> {
         self.open(name, program, own, own).map(|(_, facts)| facts)
     }

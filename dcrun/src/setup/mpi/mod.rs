@@ -1,5 +1,5 @@
-//! MPI kernels: recognised, and given a launcher or refused. A recognised one is never started as N separate
-//! programs, unless the user says so.
+//! Recognises MPI kernels and chooses their launcher, or rejects them. A recognised kernel is never started as N
+//! separate programs unless the user asks for that.
 
 mod elf;
 pub mod gather;
@@ -28,7 +28,7 @@ use std::time::Duration;
 use thiserror::Error;
 
 const PMIX: &str = "libpmix.so.2";
-/// How long all ranks may take to be there, unless `DC_MPI_TIMEOUT` says another.
+/// Default time for all ranks to start; `DC_MPI_TIMEOUT` overrides it.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The longest `DC_MPI_TIMEOUT`, in seconds.
 const TIMEOUT_S_MAX: u64 = 86_400;
@@ -36,7 +36,7 @@ const TIMEOUT_S_MAX: u64 = 86_400;
 /// Why an MPI kernel cannot be run.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum MpiError {
-    /// Its launcher is not there.
+    /// The MPI's launcher is not on PATH.
     #[error(
         "{kernel} is an MPI program ({by}: {}), and its launcher {} is not on PATH: install {}, or add it to PATH; \
          --mpi=none starts N programs that know nothing of each other",
@@ -65,7 +65,7 @@ pub enum MpiError {
         kernel: String,
         by: String,
     },
-    /// Its ranks would not all run at once.
+    /// The ranks need more cores than can be used at once.
     #[error(
         "an MPI job of {}{} needs {} cores at once, but this process may use \
          {allowed}; ask for fewer with -n or -c, or let ranks share cores with --oversubscribe",
@@ -75,7 +75,7 @@ pub enum MpiError {
     )]
     Cores {
         ranks: u32,
-        /// Of each rank, where all have as many.
+        /// Cores per rank, if equal for all.
         cores: Option<u32>,
         needed: u64,
         allowed: usize,
@@ -97,7 +97,7 @@ pub enum MpiError {
         "-N {nodes}: {ranks} ranks do not fit on so many nodes like this machine, with work for each; change -N or -n"
     )]
     Nodes { nodes: u32, ranks: u32 },
-    /// The memory of all ranks together.
+    /// The ranks together need more memory than the node has.
     #[error(
         "the {ranks} ranks of an MPI job run at once, and with {} of memory do not fit together on a node \
          that has {}; ask for less with --mem, or for fewer with -n",
@@ -105,9 +105,9 @@ pub enum MpiError {
     )]
     Memory {
         ranks: u32,
-        /// What all of them need, in bytes.
+        /// Total memory requested, in bytes.
         wanted: u64,
-        /// What they may have, in bytes.
+        /// Memory available, in bytes.
         node: u64,
     },
     /// Numbered CPUs that do not suffice for all ranks.
@@ -121,7 +121,7 @@ pub enum MpiError {
         counted(*subtasks as u64, "subtask", "subtasks")
     )]
     IdleRanks { ranks: u32, subtasks: usize },
-    /// `DC_MPI_TIMEOUT` that is no number.
+    /// `DC_MPI_TIMEOUT` is not a valid number.
     #[error("DC_MPI_TIMEOUT={}: not a number of seconds from 1 to {TIMEOUT_S_MAX}", given.escape_debug())]
     Timeout { given: String },
 }
@@ -155,20 +155,20 @@ fn package(family: MpiFamily) -> &'static str {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Launcher {
     pub family: MpiFamily,
-    /// Its file. Where dc launches the ranks itself: the libpmix of their MPI, or empty.
+    /// The launcher's file. If dc launches the ranks itself: their MPI's libpmix, or empty.
     pub path: PathBuf,
-    /// How long all ranks may take to be there.
+    /// Time allowed for all ranks to start.
     pub timeout: Duration,
 }
 
-/// How a kernel is run.
+/// How a kernel is launched, with or without MPI.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Decision {
-    /// Its launcher; `None`: it is run like any other program.
+    /// The MPI launcher; `None` for an ordinary program.
     pub launcher: Option<Launcher>,
-    /// A line for the user.
+    /// A warning for the user.
     pub warning: Option<String>,
-    /// The kernel is known not to spawn.
+    /// Whether the kernel is known not to call MPI_Comm_spawn.
     cannot_spawn: bool,
     pub protection: FileProtection,
 }
@@ -227,12 +227,12 @@ pub fn protection_of_commands(
     protection::decide_commands(job, commands, paths)
 }
 
-/// Finds the programs of an MPI job with several: `:` begins another one, as for mpirun. For any other kernel it is an
-/// argument. A plan takes programs that are not there yet.
+/// Finds the programs of an MPMD job: as in mpirun, `:` starts another one. For a non-MPI kernel `:` is an argument. A
+/// plan accepts programs that do not exist yet.
 pub fn find_parts(job: &mut NewJob, at: &Surroundings, is_plan: bool) -> Result<(), Error> {
     let find = |name: &OsString| kernel::find(name, at.var("PATH"), &at.cwd);
     let Some(first) = job.kernel.first().filter(|_| job.has_colon) else { return Ok(()) };
-    // If it is missing, or cannot be run, that is reported later.
+    // A kernel that is missing or cannot be run is reported later.
     let first = find(first).unwrap_or_default();
     let decided = decide_command(job, &first, at, &at.cwd);
     if !decided.is_ok_and(|decision| decision.launcher.is_some()) {
@@ -293,7 +293,7 @@ pub fn decide_command(
 /// Decides how a kernel is run, by its own file.
 ///
 /// # Errors
-/// When it is an MPI program and cannot be run as one.
+/// If the kernel is an MPI program but cannot be launched as one.
 fn decide(asked: Mpi, program: &Path, at: &Surroundings) -> Result<Decision, MpiError> {
     let kernel = || program.to_string_lossy().escape_debug().to_string();
     let kind = recognise(program, &at.var("LD_LIBRARY_PATH").unwrap_or_default().to_string_lossy());
@@ -380,7 +380,7 @@ fn timeout(at: &Surroundings) -> Result<Duration, MpiError> {
     timeout_of(at.var("DC_MPI_TIMEOUT"))
 }
 
-/// The time that a value of `DC_MPI_TIMEOUT` stands for.
+/// Parses a value of `DC_MPI_TIMEOUT`.
 pub fn timeout_of(given: Option<&OsStr>) -> Result<Duration, MpiError> {
     let Some(given) = given.filter(|given| !given.is_empty()) else { return Ok(TIMEOUT) };
     let seconds = given.to_str().and_then(|text| text.parse().ok());

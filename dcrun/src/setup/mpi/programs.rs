@@ -12,7 +12,7 @@ use dc_spool::domain_file::DomainFile;
 use std::collections::BTreeMap;
 use std::os::unix::ffi::OsStrExt;
 
-/// Makes the subtasks of all programs, by a function that makes those of one.
+/// Builds the subtasks of all programs, using a function that builds those of one.
 pub fn make(
     job: &NewJob,
     mut of_one: impl FnMut(&NewJob) -> Result<Made, SetupError>,
@@ -53,7 +53,8 @@ pub fn make(
     Ok(Made { subtasks: Subtasks::from_list(all).unwrap_or_default(), ranks, better_split: None, ..first })
 }
 
-/// A later program, its arguments, and the variables of its domain. Those of the first one's domain are emptied.
+/// The argument entries of a later program: its path, arguments and domain variables. The first program's domain
+/// variables are emptied.
 fn entries(number: u32, part: &Part, first: Option<&DomainIdentity>, own: Option<&DomainIdentity>) -> Args {
     let inherited = first.into_iter().flat_map(|domain| domain.variables(true));
     let mut variables: BTreeMap<_, _> = inherited.map(|(name, _)| (name, Vec::new())).collect();

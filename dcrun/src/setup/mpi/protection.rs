@@ -11,11 +11,11 @@ use std::fs::File;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-/// A program that has dc's library linked in defines one of these.
+/// A program with dc's library linked in statically defines one of these functions.
 const FUNCTIONS: [&str; 4] = ["dc_checkpoint", "dc_result", "dc_result_array", "dc_progress"];
 /// Beside `dcspool`, these show a script that may have checkpoints: by that command, or by the Python module.
 const CHECKPOINT_WORDS: [&str; 3] = ["save", "restore", "import"];
-/// The commands of a list are searched until this many bytes of them are read.
+/// Only this many bytes of a command list are searched.
 const COMMAND_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -68,7 +68,7 @@ pub fn decide(
     }
 }
 
-/// The same for the lines of `--commands`. One line that runs such a program protects all.
+/// Like [`decide_protection`], for the lines of `--commands`. One line that runs such a program protects all.
 pub fn decide_commands(job: &NewJob, commands: &Subtasks, paths: Paths<'_>) -> FileProtection {
     let mut bytes = 0;
     let lines = commands.iter().flat_map(|command| command.args.iter()).take_while(|line| {

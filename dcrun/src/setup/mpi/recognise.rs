@@ -15,7 +15,7 @@ pub enum Kind {
     /// An MPI program that can be launched.
     Mpi {
         family: MpiFamily,
-        /// The library that it was recognised by, or the function where the MPI is linked in.
+        /// The library by which the MPI was recognised, or the function if it is linked statically.
         by: String,
         /// That library's file, if it is found.
         library: Option<PathBuf>,
@@ -25,7 +25,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// The file of its MPI library, if it is of this family.
+    /// The file of the kernel's MPI library, if it is of this family.
     #[must_use]
     pub fn library(&self, wanted: MpiFamily) -> Option<&Path> {
         match self {
@@ -41,7 +41,7 @@ pub fn cannot_spawn(program: &Path) -> bool {
     facts.is_some_and(|facts| !facts.names_spawn && facts.needed.iter().any(|name| says(name).is_some()))
 }
 
-/// What one library's name says.
+/// The MPI that a library's name indicates.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Says {
     Family(MpiFamily),
@@ -50,7 +50,7 @@ enum Says {
     Foreign,
 }
 
-/// Looks into the kernel's file. `library_path` is the kernel's `LD_LIBRARY_PATH`.
+/// Identifies a kernel's MPI from its ELF file. `library_path` is the kernel's `LD_LIBRARY_PATH`.
 #[must_use]
 pub fn recognise(program: &Path, library_path: &str) -> Kind {
     let Ok(file) = File::open(program) else { return Kind::Plain };
@@ -70,7 +70,7 @@ pub fn recognise(program: &Path, library_path: &str) -> Kind {
             }
         };
     }
-    // Linked statically: functions that only one of the families has tell which it is.
+    // Linked statically: identify the family by functions that only it has.
     match defines(&data, &["MPI_Init"]) {
         None => Kind::Plain,
         Some(by) => {
@@ -116,7 +116,7 @@ fn says(name: &str) -> Option<Says> {
         "libmpi_ilp64" => mpich,
         // The standard's own ABI: either MPI may be behind it.
         "libmpi_abi" => Some(Says::Family(MpiFamily::Pmix)),
-        // Cray's and others: names of the same kind, launched in ways of their own.
+        // Cray's and other MPIs have similar names, but their own launch methods.
         _ if stem.starts_with("libmpi_") => Some(Says::Foreign),
         _ => None,
     }
@@ -153,8 +153,7 @@ mod tests {
         }
     }
 
-    /// The test's own file: an ELF file that is no MPI program, whole, cut anywhere, and with any bit of its headers
-    /// turned over.
+    /// Uses the test's own executable, which is no MPI program: whole, truncated, and with each header bit flipped.
     #[test]
     fn whatever_a_file_holds_it_is_looked_at_without_harm() {
         let own = std::env::current_exe().unwrap();

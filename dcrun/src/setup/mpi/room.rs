@@ -6,7 +6,7 @@ use dc_model::SubtaskId;
 use dcsched_core::job::{JobSpec, Need, gang_ranks, lists};
 use dcsched_core::place::{CorePool, count_units};
 
-/// How many ranks of a gang run here: all at once, each with something to do.
+/// Checks that a gang's ranks can all run at once, each with work. Returns how many run here.
 pub fn check_gang(spec: &JobSpec) -> Result<u32, MpiError> {
     let ranks = spec.ranks_min();
     let subtasks = spec.needs.iter().filter(|need| need.cells > 0).count();
@@ -31,7 +31,7 @@ pub fn check_gang(spec: &JobSpec) -> Result<u32, MpiError> {
     Err(MpiError::Memory { ranks, wanted, node: pool.memory_bytes() })
 }
 
-/// The cores of all ranks together, and those of each, where all have as many. A rank has those of its largest subtask.
+/// The total cores of all ranks, and the cores per rank if equal for all. A rank needs those of its largest subtask.
 fn cores_of_ranks(spec: &JobSpec) -> (u64, Option<u32>) {
     let most = |list: &Vec<SubtaskId>| list.iter().map(|id| spec.needs[id.index()].cores).max().unwrap_or(1);
     let cores: Vec<u32> = lists(&spec.needs, spec.ranks_min()).iter().map(most).collect();

@@ -1,4 +1,4 @@
-//! Puts the values of variables into a script's lines, as far as that is possible without running it.
+//! Expands shell variables in a script's lines, as far as possible without running it.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;

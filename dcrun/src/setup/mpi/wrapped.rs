@@ -1,5 +1,5 @@
-//! MPI programs that the kernel starts. Behind a known wrapper such as `nice` they are one MPI job. In a script or a
-//! shell's command line each rank would be rank 0 of 1; this module finds out, so that the user can be told.
+//! Detects MPI programs that the kernel starts. Behind a known wrapper such as `nice` they form one MPI job. In a
+//! script or shell command each rank would be rank 0 of 1, so the user is warned.
 
 use super::recognise::{Kind, links_mpi, recognise};
 use super::shell_variables::ShellVariables;
@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 /// How much of a script is read, in bytes.
 const SCRIPT_BYTES_MAX: u64 = 64 << 10;
-/// Distinct words that are looked up as programs.
+/// Limit on the distinct words that are looked up as programs.
 const WORDS_MAX: usize = 64;
 /// Words at the beginning of a script's command that may name a program, without options and numbers: `exec nice ./ocean`.
 const WORDS_OF_COMMAND: usize = 4;
@@ -26,10 +26,10 @@ const UTILITIES: [&str; 30] = [
     "head", "hostname", "ln", "ls", "mkdir", "mv", "printf", "pwd", "rm", "sed", "set", "sleep", "tail",
     "tee", "test", "touch", "true",
 ];
-/// Python modules that are searched for an import of mpi4py.
+/// Limit on the Python modules searched for an import of mpi4py.
 const MODULES_MAX: usize = 32;
 
-/// What a wrapped MPI program is recognised by.
+/// A wrapped MPI program, and what it was recognised by.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Wrapped {
     pub program: String,
@@ -202,7 +202,7 @@ fn split(command: &str) -> impl Iterator<Item = &str> {
     words.filter(|word| !word.is_empty() && !word.contains('=') && !KEYWORDS.contains(word))
 }
 
-/// A script's beginning; empty for a program that is no text, `None` where it cannot be read.
+/// Reads the start of a script. Returns an empty string for a binary file, and `None` if it cannot be read.
 fn read_text(path: &Path) -> Option<String> {
     let mut bytes = Vec::with_capacity(SCRIPT_BYTES_MAX as usize);
     File::open(path).ok()?.take(SCRIPT_BYTES_MAX).read_to_end(&mut bytes).ok()?;

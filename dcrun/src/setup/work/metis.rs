@@ -45,7 +45,7 @@ pub fn partition(mesh: &Mesh, parts: u32) -> Result<Vec<u32>, DomainError> {
         return Ok(vec![0; mesh.weights.len()]);
     }
     let api = Api::load(&LIBRARY)?;
-    // The width of its integers is chosen when METIS is built, and shows in how many bytes the options take.
+    // METIS's integer width is chosen at build time, and shows in how many bytes the options take.
     let mut options = [0i64; OPTIONS];
     // SAFETY: there is room for the options in either width.
     unsafe { (api.METIS_SetDefaultOptions)(options.as_mut_ptr().cast()) };
@@ -90,7 +90,7 @@ fn within_sum(weights: &[u32]) -> Vec<u32> {
     weights.iter().map(|weight| u64::from(*weight).div_ceil(divisor) as u32).collect()
 }
 
-/// METIS prints remarks on standard output, where a plan goes.
+/// Runs `call` with stdout discarded: METIS prints remarks there, where the plan goes.
 fn silently<T>(call: impl FnOnce() -> T) -> T {
     let kept = std::io::stdout().as_fd().try_clone_to_owned();
     if let (Ok(_), Ok(null)) = (&kept, std::fs::File::create("/dev/null")) {
@@ -103,7 +103,7 @@ fn silently<T>(call: impl FnOnce() -> T) -> T {
     done
 }
 
-/// With few cells for each part METIS leaves parts empty: each of these gets a cell of a part that has several.
+/// Fills the parts that METIS leaves empty when cells are few: each gets a cell from a part that has several.
 fn without_empty(mesh: &Mesh, mut part_of: Vec<u32>, parts: u32) -> Vec<u32> {
     let mut counts = vec![0u32; parts as usize];
     let mut cells: Vec<usize> = (0..part_of.len()).filter(|cell| mesh.weights[*cell] > 0).collect();

@@ -8,10 +8,10 @@ use dc_host::topology::{Found, MemoryNode};
 use dc_model::CpuSet;
 use std::collections::BTreeSet;
 
-/// The most lines for cores; above this each cache is one line, then each domain, then each package.
+/// Limit on the lines for cores. Above it, each cache gets one line, then each domain, then each package.
 const LINES_MAX: usize = 200;
 
-/// The picture, its head first.
+/// Draws the machine as lines of text, header first.
 #[must_use]
 pub fn draw(found: &Found, packages: &[Package<'_>], is_bound: bool, canvas: Canvas) -> Vec<String> {
     let style = Style::of(packages, canvas.width.saturating_sub(8));
@@ -189,7 +189,7 @@ impl Picture<'_> {
         lines
     }
 
-    /// Cores, cells and their share.
+    /// Formats the number of cores, their cells, and their share of all cells.
     fn sums<'b, 'c: 'b>(&self, seats: impl Iterator<Item = &'b Seat<'c>> + Clone) -> String {
         let cores = seats.clone().count() as u64;
         let sum = cells(seats);
@@ -198,19 +198,19 @@ impl Picture<'_> {
         format!("{} {}, {} {}, {share:.1} %", count(cores), words.0, count(sum), words.1)
     }
 
-    /// Nodes without cores that are not drawn in a domain.
+    /// Lines for the memory-only NUMA nodes that are not drawn inside a domain.
     fn far_memory(&self) -> impl Iterator<Item = String> {
         let far = self.found.memory_only.iter().filter(|node| node.near.len() != 1);
         far.map(|node| memory(node) + ", holds no core")
     }
 }
 
-/// Groups for one entry each: a core, or all neighbouring cores of one subtask or without any.
+/// Groups adjacent cores that have the same subtasks, or none; each group is one entry.
 fn groups<'a, 'b>(cache: &'a [Seat<'b>]) -> impl Iterator<Item = &'a [Seat<'b>]> {
     cache.chunk_by(|a, b| a.load.subtasks == b.load.subtasks)
 }
 
-/// CPUs by the OS's numbers, cores by hwloc's where those differ, rank, cells.
+/// The columns of an entry: CPUs by OS index, cores by hwloc's index if different, rank, cells.
 fn row(group: &[Seat<'_>]) -> [String; 4] {
     let many = |set: &CpuSet, one, more| format!("{} {}", plural(set.len() as u64, one, more), shown(set));
     let cpus = cpus_of(group);
@@ -249,7 +249,7 @@ fn memory(node: &MemoryNode) -> String {
     format!("NUMA {}: {}{kind}", node.os_index, bytes(node.memory_bytes).replace(", ", " "))
 }
 
-/// `64 GiB, `; nothing where it is not known.
+/// Formats memory as `64 GiB, `; empty if unknown.
 fn bytes(bytes: u64) -> String {
     if bytes == 0 { String::new() } else { amount::memory(bytes) + ", " }
 }

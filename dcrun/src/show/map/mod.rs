@@ -1,5 +1,5 @@
-//! The machine of a plan: its packages, NUMA domains, caches and cores, and the load of each. This file
-//! computes the numbers; `draw` makes a picture of them, `object` an event.
+//! The machine of a plan: its packages, NUMA domains, caches and cores, and the load of each. This file computes the
+//! numbers; `draw` renders them as text, and `json` as an event.
 
 mod draw;
 mod object;
@@ -11,7 +11,7 @@ use crate::setup::plan::Plan;
 use dc_host::topology::Found;
 use dc_model::{Core, NumaDomain, SubtaskId};
 
-/// The load of a core, or of all cores of a part.
+/// The subtasks and cells assigned to a core.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Load {
     /// Cells; those of a subtask with several cores are spread evenly over them.
@@ -25,23 +25,23 @@ pub struct Load {
 pub struct Seat<'a> {
     pub core: &'a Core,
     pub load: Load,
-    /// The rank of its first subtask.
+    /// The rank of the core's first subtask.
     pub rank: Option<u32>,
 }
 
 /// A NUMA domain, or the part of it that is in a package.
 #[derive(Clone, Debug)]
 pub struct Domain<'a> {
-    /// Its index into the topology's.
+    /// Index into the topology's NUMA domains.
     pub index: u32,
     pub numa: &'a NumaDomain,
-    /// Its cores, grouped by cache.
+    /// The domain's cores, grouped by cache.
     pub caches: Vec<Vec<Seat<'a>>>,
 }
 
 #[derive(Clone, Debug)]
 pub struct Package<'a> {
-    /// Its number on the machine.
+    /// The package's number on the machine.
     pub number: u32,
     pub domains: Vec<Domain<'a>>,
 }
@@ -58,12 +58,12 @@ impl<'a> Package<'a> {
     }
 }
 
-/// The cells of some cores.
+/// Sums the cells of these cores.
 pub fn cells<'a, 'b: 'a>(seats: impl Iterator<Item = &'a Seat<'b>>) -> u64 {
     seats.map(|seat| seat.load.cells).sum()
 }
 
-/// The packages of a machine with the load of their cores; `cells_of` gives a subtask's cells.
+/// Groups a machine's cores, with their loads, by package. `cells_of` returns a subtask's cells.
 #[must_use]
 pub fn packages<'a>(
     found: &'a Found,
@@ -103,7 +103,7 @@ pub fn packages<'a>(
     packages
 }
 
-/// The matching entry, which is made if there is none. The last one is tried first: cores come in order.
+/// Returns the matching entry, inserting one if needed. Searches from the end, because cores come in order.
 fn entry<T>(list: &mut Vec<T>, fits: impl FnMut(&T) -> bool, make: impl FnOnce() -> T) -> &mut T {
     let at = list.iter().rposition(fits).unwrap_or_else(|| {
         list.push(make());

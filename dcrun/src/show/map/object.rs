@@ -4,7 +4,7 @@ use super::{Domain, Package, Seat, cells};
 use crate::events::{self, Event, MachineCore, MachineDomain, MachineMemory, MachinePackage};
 use dc_host::topology::Found;
 
-/// All of it: no core is left out.
+/// Builds the `machine` event, which lists every core.
 #[must_use]
 pub fn event<'a>(found: &'a Found, packages: &[Package<'_>]) -> Event<'a> {
     let numa = &found.topology.numa;
