@@ -1,5 +1,4 @@
-//! One executable with several names: dcrun, the queue commands, Slurm's commands and the starter.
-//! This file only dispatches.
+//! dcrun: runs a kernel over many subtasks. This file parses the command line and dispatches to a back end.
 
 mod abort;
 mod commands;

@@ -1,4 +1,5 @@
-//! The command dcrun itself: from its command line to the end of the job.
+//! dcrun's event loop, over a back end: this machine or a cluster. The back end passes the job's records to the
+//! reporter; signals, deadlines, the merge and the shutdown are handled here.
 
 pub mod backend;
 pub mod cli;

@@ -5,7 +5,7 @@ use crate::run::ui::events;
 use crate::run::ui::events::{Event, MachineCore, MachineDomain, MachineMemory, MachinePackage};
 use dc_host::topology::Found;
 
-/// All of it: no core is left out.
+/// Builds the `machine` event, which lists every core.
 #[must_use]
 pub fn event<'a>(found: &'a Found, packages: &[Package<'_>]) -> Event<'a> {
     let numa = &found.topology.numa;
