@@ -5,11 +5,11 @@
 /// `NAME=value`. It is unambiguous, because arguments cannot contain a zero byte.
 pub const VARIABLE_MARK: u8 = 0;
 
-/// The first bytes of an entry that names the subtask's program, where that is not the job's: then its number
-/// among the programs of the MPI job, and its file. The arguments are then its own from argv\[0\] on.
+/// Prefix of an entry that overrides the job's program for one subtask. The program's number within the MPI job and its
+/// path follow. The subtask's arguments then start at argv\[0\].
 const PROGRAM_MARK: [u8; 2] = [VARIABLE_MARK, 0];
 
-/// What an entry of a subtask's list stands for.
+/// One decoded entry of [`SubtaskArgs`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Entry<'a> {
     Argument(&'a [u8]),
@@ -32,14 +32,13 @@ impl<'a> From<&'a [u8]> for Entry<'a> {
     }
 }
 
-/// The entry that names a program.
+/// Encodes an entry that selects the subtask's program.
 #[must_use]
 pub fn program_entry(number: u32, path: &[u8]) -> Vec<u8> {
     [&PROGRAM_MARK[..], &number.to_le_bytes(), path].concat()
 }
 
-/// The number of the program that these entries are for, among those of an MPI job, and its file if that is not the
-/// job's.
+/// Returns the number of the entries' program within an MPI job, and its path if it differs from the job's.
 pub fn program<'a>(entries: impl IntoIterator<Item = &'a [u8]>) -> (u32, Option<&'a [u8]>) {
     let mut programs = entries.into_iter().filter_map(|entry| match entry.into() {
         Entry::Program { number, path } => Some((number, Some(path))),
@@ -48,13 +47,13 @@ pub fn program<'a>(entries: impl IntoIterator<Item = &'a [u8]>) -> (u32, Option<
     programs.next().unwrap_or_default()
 }
 
-/// The entry that sets a variable.
+/// Encodes an entry that sets an environment variable.
 #[must_use]
 pub fn variable_entry(name: &str, value: &str) -> Vec<u8> {
     [&[VARIABLE_MARK], name.as_bytes(), b"=", value.as_bytes()].concat()
 }
 
-/// The value that these entries give a variable.
+/// Returns the value that the entries assign to the variable `name`.
 #[must_use]
 pub fn variable<'a>(entries: &'a [Vec<u8>], name: &str) -> Option<&'a str> {
     let value = |entry: &'a Vec<u8>| {
@@ -63,7 +62,7 @@ pub fn variable<'a>(entries: &'a [Vec<u8>], name: &str) -> Option<&'a str> {
     std::str::from_utf8(entries.iter().find_map(value)?).ok()
 }
 
-/// A list of arguments, as bytes.
+/// A subtask's arguments, packed into one allocation.
 #[derive(Clone, PartialEq, Eq, Default)]
 pub struct Args(Box<[u8]>);
 
@@ -91,7 +90,7 @@ impl Args {
 
 impl<T: AsRef<[u8]>> FromIterator<T> for Args {
     /// # Panics
-    /// With an argument beyond 4 GiB, which is above the limit of any process.
+    /// If an argument exceeds 4 GiB, which no process could be given.
     fn from_iter<I: IntoIterator<Item = T>>(args: I) -> Self {
         let mut bytes = Vec::new();
         for arg in args {

@@ -1,29 +1,29 @@
-//! CPU binding of ranks, and its command-line syntax: Slurm's words, and a few of other launchers.
+//! CPU binding of ranks and its command-line syntax: Slurm's keywords, and a few from other launchers.
 
 use crate::CpuSet;
 use crate::cpuset::CPUS_MAX;
 
-/// The most entries of a map or a list of masks, including repetitions.
+/// Maximum number of entries in a CPU map or mask list, including repetitions.
 pub const ENTRIES_MAX: usize = 1 << 16;
-/// The most memory for the entries' sets, in words of 64 bits, because a short text can request a lot. It is
-/// enough for an entry for each of 8,192 CPUs.
+/// Memory limit for the entries' CPU sets, in 64-bit words, because a short text can expand to a lot. Enough for one
+/// entry for each of 8,192 CPUs.
 const WORDS_MAX: usize = 1 << 20;
 
-/// What a rank is bound to.
+/// The CPUs that a rank is bound to.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum Bind {
-    /// To its cores, with all their allowed hardware threads.
+    /// The rank's cores, with all their allowed hardware threads.
     #[default]
     Core,
-    /// To all allowed CPUs of the NUMA domains of its cores.
+    /// All allowed CPUs in the NUMA domains of the rank's cores.
     Numa,
-    /// To all allowed CPUs of the packages of its cores.
+    /// All allowed CPUs in the packages of the rank's cores.
     Socket,
-    /// To hardware threads of its own: several ranks may share a core.
+    /// Hardware threads of the rank's own; several ranks may share a core.
     Thread,
-    /// Not at all; cores are still counted.
+    /// No binding; cores are still counted.
     None,
-    /// Rank r to entry r, starting over if there are more ranks than entries. No entry is empty.
+    /// Rank r is bound to entry r, wrapping around if there are more ranks than entries. No entry is empty.
     Fixed(Vec<CpuSet>),
 }
 
@@ -35,7 +35,6 @@ pub struct Binding {
     pub verbose: bool,
 }
 
-/// The words for each binding.
 const WORDS: [(&[&str], Bind); 5] = [
     (&["core", "cores"], Bind::Core),
     (&["numa", "ldom", "ldoms"], Bind::Numa),
@@ -44,7 +43,7 @@ const WORDS: [(&[&str], Bind); 5] = [
     (&["none", "no"], Bind::None),
 ];
 
-/// Words of other launchers that are not supported, with the alternative to suggest.
+/// Unsupported keywords of other launchers, with the alternative to suggest.
 const ELSEWHERE: [(&[&str], &str); 5] = [
     (&["rank", "rank_ldom"], "say core or numa: -m block gives ranks their cores in order"),
     (&["map_ldom", "mask_ldom"], "say numa, with -m block or cyclic, or map_cpu and mask_cpu with the CPUs"),
@@ -64,7 +63,7 @@ pub enum BindError {
         "give core, numa, socket, thread, none, map_cpu:LIST or mask_cpu:LIST, optionally after verbose,"
     )]
     Word,
-    /// A word of another launcher.
+    /// A keyword of another launcher.
     #[error("{0}")]
     Elsewhere(&'static str),
     /// An empty list or entry.
@@ -92,7 +91,7 @@ const MASK: (&str, &str) = ("mask_cpu", "masks in hexadecimal such as 0x3,0xc or
 pub fn parse(text: &str) -> Result<Binding, BindError> {
     let mut binding = Binding::default();
     let mut rest = text;
-    // Words that set the verbosity come before the binding.
+    // Verbosity keywords precede the binding.
     loop {
         let (word, after) = rest.split_once(',').map_or((rest, None), |(word, after)| (word, Some(after)));
         match word.to_ascii_lowercase().as_str() {
@@ -135,7 +134,7 @@ fn unknown(given: &str) -> BindError {
         .map_or(BindError::Word, |(_, hint)| BindError::Elsewhere(hint))
 }
 
-/// Entries of a list, each repeated as its `*` says, one by one, so that a huge count stops at the limits.
+/// Parses a list, expanding `*N` repetitions one entry at a time so that a huge count stops at the limits.
 fn entries<I: Iterator<Item = CpuSet>>(
     list: &str,
     (word, form): (&'static str, &'static str),

@@ -17,7 +17,7 @@ pub enum DecodeError {
     /// Bytes are left after the last value.
     #[error("has bytes after its end")]
     Trailing,
-    /// An unknown number.
+    /// An unknown tag or enum value.
     #[error("has an unknown {0}")]
     Unknown(&'static str),
     /// A value is outside what is allowed.
@@ -25,7 +25,7 @@ pub enum DecodeError {
     Impossible(&'static str),
 }
 
-/// Appends values to a vector.
+/// Encodes little-endian values into a growing buffer.
 #[derive(Default, Debug)]
 pub struct Writer {
     /// The bytes written so far.
@@ -41,37 +41,33 @@ impl Writer {
     pub fn u8(&mut self, v: u8) {
         self.bytes.push(v);
     }
-    /// Two bytes.
     #[inline]
     pub fn u16(&mut self, v: u16) {
         self.bytes.extend_from_slice(&v.to_le_bytes());
     }
-    /// Four bytes.
     #[inline]
     pub fn u32(&mut self, v: u32) {
         self.bytes.extend_from_slice(&v.to_le_bytes());
     }
-    /// Four bytes, signed.
     #[inline]
     pub fn i32(&mut self, v: i32) {
         self.bytes.extend_from_slice(&v.to_le_bytes());
     }
-    /// Eight bytes.
     #[inline]
     pub fn u64(&mut self, v: u64) {
         self.bytes.extend_from_slice(&v.to_le_bytes());
     }
-    /// A length of four bytes, then the bytes.
+    /// Writes a `u32` length followed by the bytes.
     ///
     /// # Panics
-    /// Beyond 4 GiB, which no caller writes.
+    /// If the field exceeds 4 GiB, which no caller writes.
     #[inline]
     pub fn bytes(&mut self, v: &[u8]) {
         assert!(v.len() <= u32::MAX as usize, "a field below 4 GiB");
         self.u32(v.len() as u32);
         self.bytes.extend_from_slice(v);
     }
-    /// As [`Writer::bytes`], for the bytes that `write` appends.
+    /// Like [`ByteWriter::bytes`], for the bytes that `write` appends.
     pub fn sized(&mut self, write: impl FnOnce(&mut Self)) {
         let at = self.bytes.len();
         self.u32(0);
@@ -89,7 +85,7 @@ impl Writer {
     }
 }
 
-/// Takes values off the front of a slice.
+/// Decodes little-endian values from the front of a slice.
 #[derive(Clone, Copy, Debug)]
 pub struct Reader<'a> {
     rest: &'a [u8],
@@ -135,34 +131,30 @@ impl<'a> Reader<'a> {
         Ok(self.array::<1>()?[0])
     }
 
-    /// Two bytes.
     #[inline]
     pub fn u16(&mut self) -> Result<u16, DecodeError> {
         self.array().map(u16::from_le_bytes)
     }
 
-    /// Four bytes.
     #[inline]
     pub fn u32(&mut self) -> Result<u32, DecodeError> {
         self.array().map(u32::from_le_bytes)
     }
 
-    /// Four bytes, signed.
     #[inline]
     pub fn i32(&mut self) -> Result<i32, DecodeError> {
         self.array().map(i32::from_le_bytes)
     }
 
-    /// Eight bytes.
     #[inline]
     pub fn u64(&mut self) -> Result<u64, DecodeError> {
         self.array().map(u64::from_le_bytes)
     }
 
-    /// A byte that is 0 or 1.
+    /// Reads a byte that must be 0 or 1.
     ///
     /// # Errors
-    /// [`DecodeError::Short`] at the end, [`DecodeError::Impossible`] for any other byte.
+    /// [`DecodeError::Truncated`] at the end of the input, [`DecodeError::Invalid`] for any other byte.
     #[inline]
     pub fn bool(&mut self) -> Result<bool, DecodeError> {
         match self.u8()? {
@@ -172,17 +164,17 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// A length of four bytes, then the bytes.
+    /// Reads a `u32` length followed by that many bytes.
     ///
     /// # Errors
-    /// [`DecodeError::Short`] when the input is shorter than the length.
+    /// [`DecodeError::Truncated`] if the input is shorter than the length.
     #[inline]
     pub fn bytes(&mut self) -> Result<&'a [u8], DecodeError> {
         let len = self.u32()?;
         self.raw(len as usize)
     }
 
-    /// A count (four bytes) of items; the remaining input must have at least `item_bytes` for each.
+    /// Reads a `u32` item count, and checks that the remaining input has at least `item_bytes` for each item.
     #[inline]
     pub fn count(&mut self, item_bytes: usize) -> Result<usize, DecodeError> {
         let count = self.u32()? as usize;

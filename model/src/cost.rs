@@ -5,11 +5,11 @@ use crate::Block;
 /// Observations are counted in units of 1/4096, so that old ones can be given less weight without loss of
 /// precision.
 pub const WEIGHT_ONE: u64 = 1 << 12;
-/// The largest weight of all observations; above it, all sums are halved.
+/// Maximum total weight, in observations; above it, all sums are halved.
 pub const OBSERVATIONS_MAX: u64 = 1024;
-/// The most bits of a cell count.
+/// Maximum width of a cell count, in bits.
 pub const CELLS_BITS: u32 = 28;
-/// The most bits of a time: 2^52 ns are 52 days; longer times are reduced to that.
+/// Maximum width of a time, in bits. 2^52 ns are 52 days; longer times are clamped.
 pub const NS_BITS: u32 = 52;
 
 /// Weighted sums over observations of x cells (in units of 2^shift) that took y nanoseconds. Two values with
@@ -92,24 +92,24 @@ impl CostSums {
 pub struct Timing {
     /// Identifies a subtask without a block from run to run.
     pub key: u64,
-    /// Its block, or those of a rank of an MPI job; none without a domain.
+    /// The subtask's block, or the blocks of an MPI rank; empty without a domain.
     pub blocks: Vec<Block>,
     /// The time multiplied by the rank's cores, in ns.
     pub ns: u64,
     /// Identifies the node and the first CPU of the rank; 0 if it was not bound.
     pub core: u64,
-    /// A slow core may be the cause of its length.
+    /// The time may be inflated by a slow core.
     pub is_doubted: bool,
 }
 
-/// The most times that are kept of a kernel on one domain or list, and the most runs.
+/// Limits on the timings and runs stored for one kernel on one domain or list.
 pub const TIMINGS_MAX: usize = 1 << 16;
 pub const RUNS_MAX: usize = 6;
 
-/// What the last runs of a kernel on one domain or list have shown.
+/// Timings from the recent runs of a kernel on one domain or list.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Measurements {
-    /// The oldest first.
+    /// Timings by run, oldest run first.
     pub runs: Vec<Vec<Timing>>,
     /// `None`: the domain's own weights explain the times.
     pub field: Option<CostField>,
@@ -122,7 +122,7 @@ pub struct Measurements {
     /// Identifies the last run's node and arguments.
     pub node: u64,
     pub arguments: u64,
-    /// When it ended, in seconds since 1970.
+    /// End of the last run, in seconds since 1970.
     pub last_s: u64,
 }
 
@@ -136,14 +136,14 @@ impl Measurements {
     }
 }
 
-/// The cost of a cell of weight 1 all over a grid: one value for each tile, row by row.
+/// The cost of a cell of weight 1 across a grid: one value per tile, in row-major order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CostField {
     /// The width and the height of a tile, in cells.
     pub tile: (u32, u32),
     /// Tiles in a row.
     pub columns: u32,
-    /// Only their ratios have a meaning. None is 0.
+    /// Relative costs: only their ratios matter. No value is 0.
     pub values: Vec<u16>,
 }
 

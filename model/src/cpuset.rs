@@ -19,7 +19,7 @@ impl CpuSet {
         Self::default()
     }
 
-    /// From words of 64 bits, CPU 0 in the lowest bit of the first.
+    /// Builds a set from 64-bit words, with CPU 0 in the lowest bit of the first.
     #[must_use]
     pub fn from_words(mut words: Vec<u64>) -> Self {
         while words.last() == Some(&0) {
@@ -41,7 +41,7 @@ impl CpuSet {
     }
 
     /// # Errors
-    /// When the bytes end too soon, or are malformed.
+    /// The input is truncated or malformed.
     pub fn decode(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
         let count = r.count(8)?;
         let words = (0..count.min(CPUS_MAX as usize)).map(|_| r.u64()).collect::<Result<Vec<_>, _>>()?;
@@ -59,13 +59,11 @@ impl CpuSet {
         self.words[word] |= 1 << (cpu % 64);
     }
 
-    /// Whether the CPU is in the set.
     #[must_use]
     pub fn contains(&self, cpu: u32) -> bool {
         self.words.get((cpu / 64) as usize).is_some_and(|w| w >> (cpu % 64) & 1 == 1)
     }
 
-    /// How many CPUs it holds.
     #[must_use]
     pub fn len(&self) -> usize {
         self.words.iter().map(|w| w.count_ones() as usize).sum()

@@ -26,7 +26,7 @@ pub enum DistributionError {
         "planes are for several nodes; here give block or cyclic, or --bind map_cpu:LIST for an order of your own"
     )]
     Plane,
-    /// A level below the domain.
+    /// A third level, below the NUMA domain.
     #[error(
         "a third level, for cores within a domain, is not supported: give block:block or block:cyclic at most"
     )]

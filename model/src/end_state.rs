@@ -16,7 +16,7 @@ pub enum EndState {
 }
 
 impl EndState {
-    /// In the order of their stored numbers.
+    /// All states, in the order of their stored numbers.
     pub const ALL: [Self; 7] = [
         Self::Completed,
         Self::Failed,
@@ -40,7 +40,7 @@ impl EndState {
         }
     }
 
-    /// The best guess where the cause was not recorded.
+    /// Guesses the state from the exit status, for jobs whose cause of ending was not recorded.
     #[must_use]
     pub fn of_status(status: u8) -> Self {
         match status {
@@ -51,7 +51,7 @@ impl EndState {
         }
     }
 
-    /// The state after a subtask's last attempt. Only the tasks of an array are cancelled singly.
+    /// The state after a subtask's last attempt. Only array tasks can be cancelled individually.
     #[must_use]
     pub fn of_outcome(outcome: Outcome, is_task: bool) -> Self {
         match outcome {

@@ -5,7 +5,7 @@ pub const OK: u8 = 0;
 pub const RUNS_ALREADY: u8 = 75;
 /// The time limit was reached.
 pub const TIME_LIMIT: u8 = 124;
-/// An error of dc's own, of its usage, or of merging.
+/// An internal error, a usage error, or a failed merge.
 pub const DC_ERROR: u8 = 125;
 /// The kernel cannot be executed.
 pub const CANNOT_EXECUTE: u8 = 126;

@@ -15,8 +15,8 @@ pub enum HostListError {
     TooMany(usize),
 }
 
-/// The names of a list, in its order and including repetitions; at most `hosts_max`. Ranges keep their
-/// leading zeros: `n[08-10]` is n08, n09, n10.
+/// Expands a host list in order, keeping repetitions, to at most `hosts_max` names. Ranges keep their leading zeros:
+/// `n[08-10]` is n08, n09, n10.
 pub fn parse(text: &str, hosts_max: usize) -> Result<Vec<String>, HostListError> {
     let mut names = Vec::new();
     for part in split(text)? {
@@ -55,7 +55,7 @@ pub fn order(name: &str) -> (&str, Option<u64>, &str) {
     (stem, number, digits)
 }
 
-/// A name, cut before its last digits.
+/// A host name, split before its trailing digits.
 struct Numbered<'a> {
     stem: &'a str,
     digits: &'a str,

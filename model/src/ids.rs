@@ -5,7 +5,7 @@ use std::fmt;
 /// An instant on the job's own monotonic axis, in nanoseconds.
 pub type Tick = u64;
 
-/// A kernel's own count of its progress in time; grows within a subtask.
+/// A kernel's own time step counter; increases within a subtask.
 pub type Step = u64;
 
 macro_rules! number {
@@ -31,12 +31,12 @@ number! {
     Attempt, u32
 }
 number! {
-    /// One of the job's N lanes, 0 … N-1.
+    /// One of the job's N ranks, 0 … N-1.
     Rank, u32
 }
 
 impl SubtaskId {
-    /// Its index in a dense vector.
+    /// The id as an index into a dense vector.
     #[must_use]
     pub fn index(self) -> usize {
         self.0 as usize
@@ -55,12 +55,12 @@ impl Attempt {
     }
 }
 
-/// A checkpoint of a subtask, by the attempt that wrote it and its step. Ordered: the newest is the largest.
+/// Identifies a checkpoint of a subtask by attempt and step. The newest checkpoint compares greatest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Restart {
-    /// The attempt that wrote it.
+    /// The attempt that wrote the checkpoint.
     pub attempt: Attempt,
-    /// The kernel's step in it.
+    /// The kernel's step at the checkpoint.
     pub step: Step,
 }
 
@@ -75,7 +75,7 @@ impl fmt::Display for Restart {
 pub struct JobUuid(pub [u8; 16]);
 
 impl JobUuid {
-    /// A short number for people: the first 32 bits. It may repeat over time; the uuid does not.
+    /// A short number for display: the first 32 bits. Unlike the UUID, it may repeat over time.
     #[must_use]
     pub fn number(self) -> u64 {
         u64::from(u32::from_be_bytes([self.0[0], self.0[1], self.0[2], self.0[3]]))

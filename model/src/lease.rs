@@ -1,13 +1,13 @@
-//! The rule for a node's ranks when its lease ends.
+//! What happens to a node's ranks when its lease expires.
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[repr(u8)]
 pub enum OnLeaseEnd {
-    /// Also the rule of a starter that was sent no [`LeaseTerms`].
+    /// Kill the ranks. Also the default of a starter that has received no [`LeaseTerms`].
     #[default]
     Kill = 0,
     Pause = 1,
-    /// In a partition, two attempts of a subtask may run at once.
+    /// Keep running. During a network partition, two attempts of a subtask may then run at once.
     Run = 2,
 }
 

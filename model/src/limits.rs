@@ -7,7 +7,7 @@ use crate::layouts;
 /// The limits of one resource; `u64::MAX` means no limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limit {
-    /// Its number on this system (RLIMIT_…).
+    /// The resource's `RLIMIT_*` number on this system.
     pub resource: u8,
     pub soft: u64,
     /// The bound up to which the soft limit may be raised.
@@ -18,7 +18,7 @@ pub struct Limit {
 pub struct Limits {
     /// Permissions that are removed from new files.
     pub umask: u32,
-    /// In rising order of resource numbers.
+    /// Sorted by resource number.
     pub list: Vec<Limit>,
 }
 

@@ -22,7 +22,7 @@ impl MpiFamily {
         matches!(self, Self::Pmi | Self::Pmix)
     }
 
-    /// Its word on the command line.
+    /// The family's keyword on the command line.
     #[must_use]
     pub fn word(self) -> &'static str {
         match self {

@@ -1,13 +1,13 @@
-//! `--notify`: the variables that tell its command how a job ended.
+//! `--notify`: the environment variables that describe a job's end to the notification command.
 
 use crate::EndState;
 
 /// The time limit of the command, in seconds.
 pub const LIMIT_S: u64 = 60;
-/// The key with which the command is submitted as a job: this, and the number of the job that ended.
+/// Prefix of the idempotency key under which the command is submitted as a job. The ended job's id follows.
 pub const KEY: &[u8; 8] = b"dcnotify";
 
-/// A job on one machine has no `id`.
+/// The notification command's environment variables. `id` is `None` for a job on one machine.
 #[must_use]
 pub fn variables(id: Option<u64>, name: &str, status: u8, state: EndState) -> [(&'static str, String); 4] {
     [

@@ -3,9 +3,8 @@
 
 use thiserror::Error;
 
-/// The magic bytes.
 pub const MAGIC: &[u8; 6] = b"\x93NUMPY";
-/// The most axes an array has.
+/// Maximum number of axes of an array.
 pub const DIMENSIONS_MAX: usize = 32;
 /// The number of bytes that [`prefix_bytes`] needs.
 pub const FIRST_BYTES: usize = 8;
@@ -15,10 +14,8 @@ const DICTIONARY_BYTES_MAX: u32 = 64 << 10;
 /// Why a header is invalid, or not that of an array of plain numbers.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum HeaderError {
-    /// The magic bytes are missing.
     #[error("is not an .npy file: its magic bytes are missing")]
     Magic,
-    /// An unknown version.
     #[error("is of .npy version {0}.{1}; 1.0, 2.0 and 3.0 are read")]
     Version(u8, u8),
     /// The header is longer than arrays of plain numbers need.
@@ -34,7 +31,7 @@ pub enum HeaderError {
     Shape,
 }
 
-/// What kind of number a value is.
+/// The class of number that an `.npy` array holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
     /// True or false, a byte.
@@ -50,7 +47,7 @@ pub enum Kind {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Descr {
     pub kind: Kind,
-    /// Bytes it takes: 1, 2, 4 or 8.
+    /// Size of one value: 1, 2, 4 or 8 bytes.
     pub bytes: u8,
     pub big_endian: bool,
 }
@@ -188,7 +185,7 @@ impl Dictionary<'_> {
         Ok(String::from_utf8_lossy(text).into_owned())
     }
 
-    /// Structured types are written as lists; they get an error of their own, not that of malformed headers.
+    /// Parses the `descr` value. Structured types, written as lists, are reported as unsupported rather than malformed.
     fn descr(&mut self) -> Result<String, HeaderError> {
         self.blanks();
         match self.rest.first() {

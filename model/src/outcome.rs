@@ -22,8 +22,7 @@ macro_rules! stages {
                 match number { $($number => Some(Self::$name),)* _ => None }
             }
 
-            /// Whether a retry may succeed; not if a file or an input is missing, because it would be missing
-            /// again.
+            /// Whether a retry may succeed. False if a file or input is missing, because it would be missing again.
             #[must_use]
             pub fn may_pass(self) -> bool {
                 !matches!(self, Self::Exec | Self::Files | Self::Output | Self::Input | Self::Result)
@@ -39,11 +38,11 @@ macro_rules! stages {
 }
 
 stages! {
-    /// Pipes for the rank's output.
+    /// Creating pipes for the rank's output.
     Pipes = 1, "make pipes for its output";
     /// clone(2) itself.
     Clone = 2, "create its process";
-    /// A process group of its own.
+    /// Creating the rank's own process group.
     Group = 3, "put it into a process group of its own";
     DeathSignal = 4, "set its parent-death signal";
     Affinity = 5, "bind it to its cores";
@@ -54,13 +53,13 @@ stages! {
     Signals = 9, "reset its signals";
     /// execve(2).
     Exec = 10, "execute the kernel";
-    /// Opening the files for its streams, before clone(2).
+    /// Opening the files for the rank's streams, before clone(2).
     Files = 11, "open the files of its streams";
-    /// Writing its output to a file. The attempt ran, and its output is incomplete.
+    /// Writing the rank's output to a file. The attempt ran, and its output is incomplete.
     Output = 12, "write its output";
-    /// Providing its standard input again from the beginning.
+    /// Replaying the rank's standard input from the start.
     Input = 13, "be given its standard input again";
-    /// Turning its output into its result. The attempt ran.
+    /// Storing the rank's output as its result. The attempt ran.
     Result = 14, "store its output as its result";
     /// The MPI launcher.
     Launcher = 15, "get all ranks from the MPI launcher";
@@ -71,13 +70,13 @@ stages! {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Outcome {
-    /// It exited with this status.
+    /// The process exited with this status.
     Exited(u8),
-    /// This signal ended it.
+    /// The process was killed by this signal.
     Signalled(u8),
-    /// The kernel's OOM killer killed it, or a process that it had started.
+    /// The OOM killer killed the process or one of its descendants.
     OutOfMemory,
-    /// It never ran, or was ended because its streams failed or its time limit was reached.
+    /// The process never ran, or was stopped because its streams failed or it reached its time limit.
     NotLaunched {
         stage: LaunchStage,
         /// The errno of the failing stage; for [`LaunchStage::Time`] the limit in seconds.
@@ -86,7 +85,7 @@ pub enum Outcome {
 }
 
 impl Outcome {
-    /// A task of an array that was cancelled singly.
+    /// An array task that was cancelled individually.
     pub const CANCELLED: Self = Self::Signalled(15);
     /// A script that was lost with its node and may not run again. The errno is EHOSTDOWN.
     pub const NODE_FAILED: Self = Self::NotLaunched { stage: LaunchStage::Clone, errno: 112 };
@@ -95,8 +94,8 @@ impl Outcome {
     /// An MPI program that was lost with its starter, and is not run again over its files. The errno is EOWNERDEAD.
     pub const STARTER_DIED: Self = Self::NotLaunched { stage: LaunchStage::Clone, errno: 130 };
 
-    /// The outcome of `MPI_Abort(code)`. A status that a shell uses for a signal is kept as a negative errno, so that
-    /// it is not taken for that signal.
+    /// The outcome of `MPI_Abort(code)`. A status that shells use for signals is stored as a negative errno, so that it
+    /// is not mistaken for that signal.
     #[must_use]
     pub fn of_abort(code: i32) -> Self {
         let status = (code as u8).max(1);
@@ -123,13 +122,13 @@ impl Outcome {
         matches!(self, Self::NotLaunched { stage, .. } if !matches!(stage, Input | Launcher | Output | Result | Time))
     }
 
-    /// Exit status 0.
+    /// Whether the exit status is 0.
     #[must_use]
     pub fn success(self) -> bool {
         self == Self::Exited(0)
     }
 
-    /// The signal that killed it. A shell whose last command was killed by a signal exits with 128 plus its
+    /// The signal that killed the process. A shell whose last command was killed by a signal exits with 128 plus its
     /// number; this cannot be distinguished from a script that exits with such a status itself.
     #[must_use]
     pub fn signal(self) -> Option<u8> {
@@ -203,7 +202,7 @@ impl fmt::Display for Outcome {
     }
 }
 
-/// The header of a committed result, as far as needed to recognise the result.
+/// Length and checksum of a committed result, enough to recognise it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ResultMeta {
     /// Payload length, in bytes.

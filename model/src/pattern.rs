@@ -7,7 +7,7 @@ use thiserror::Error;
 /// The largest width to which numbers are padded; larger widths are reduced to it.
 pub const WIDTH_MAX: usize = 10;
 
-/// A placeholder.
+/// The value that a `%` letter in a file name pattern stands for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Hole {
     Rank,
@@ -23,7 +23,7 @@ enum Hole {
     User,
 }
 
-/// The letters, their meanings in words, and their placeholders.
+/// The placeholder for each letter after `%`.
 const LETTERS: [(u8, Hole); 12] = [
     (b't', Hole::Rank),
     (b'T', Hole::Subtask),
@@ -42,7 +42,6 @@ const LETTERS: [(u8, Hole); 12] = [
 /// Why a pattern is invalid.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum PatternError {
-    /// An unknown letter.
     #[error(
         "%{} is not a known placeholder; use %t (rank), %T (subtask), %s (step), %j (job), %J (job.step), \
          %x (job's name), %n (node), %N (host), %u (user), %A (array), %a (its task), %i (its id) or %%", letter.escape_default()
@@ -80,7 +79,7 @@ pub struct Pattern {
     parts: Vec<Part>,
 }
 
-/// The values that are the same for all ranks of a node.
+/// Placeholder values that are the same for all ranks of a node.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Names {
     pub job: u64,
@@ -97,8 +96,6 @@ pub struct Names {
 }
 
 impl Pattern {
-    /// Parses a pattern.
-    ///
     /// # Errors
     /// When a letter is unknown, or the pattern cannot name a file.
     pub fn parse(text: &[u8]) -> Result<Self, PatternError> {
@@ -226,10 +223,10 @@ impl Pattern {
         self.parts.iter().flat_map(text).collect()
     }
 
-    /// Fills in the file's name.
+    /// Expands the placeholders into a file name.
     ///
     /// # Errors
-    /// When a value has a byte that would change the path.
+    /// A value contains a slash or NUL byte, which would change the path.
     pub fn fill(&self, names: &Names, rank: Rank, subtask: SubtaskId) -> Result<Vec<u8>, Unfit> {
         let mut out = Vec::new();
         for part in &self.parts {

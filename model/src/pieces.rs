@@ -7,11 +7,11 @@ use std::sync::Arc;
 /// Shorter pieces are copied, which is faster than sharing them.
 const SHARED_BYTES_MIN: usize = 256;
 
-/// A sequence of own and shared pieces.
+/// A byte sequence made of copied and shared segments.
 #[derive(Default, Debug)]
 pub struct Pieces {
     own: Writer,
-    /// The shared pieces, each with the number of own bytes before it.
+    /// The shared segments, each with the number of owned bytes before it.
     shared: Vec<(usize, Arc<[u8]>)>,
     shared_bytes: usize,
 }
@@ -22,7 +22,7 @@ impl Pieces {
         Self::default()
     }
 
-    /// Appends to the buffer. Existing bytes must not be removed.
+    /// Returns a writer that appends to the buffer. The caller must not remove existing bytes.
     pub fn writer(&mut self) -> &mut Writer {
         &mut self.own
     }

@@ -3,19 +3,19 @@
 
 use crate::{Attempt, CpuSet, Outcome, Rank, Restart, ResultMeta, SubtaskId};
 
-/// Why an attempt was given up without counting as a restart.
+/// Why an attempt was abandoned without counting as a restart.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 #[repr(u8)]
 pub enum GiveUp {
-    /// dc stopped it: a time limit, Ctrl-C, or another subtask's final failure.
+    /// dc stopped the attempt: a time limit, Ctrl-C, or another subtask's final failure.
     Stopped = 1,
     /// The starter died, and its ranks with it.
     StarterLost = 2,
     /// dcrun died, and the attempts that were running were killed.
     RunLost = 3,
-    /// Another rank of its gang failed.
+    /// Another rank of the attempt's gang failed.
     Gang = 4,
-    /// Its node is lost, or no longer knows the attempt.
+    /// The attempt's node is lost, or no longer knows the attempt.
     NodeLost = 5,
 }
 
@@ -33,10 +33,10 @@ pub enum StopReason {
     Error,
 }
 
-/// How subtasks' requests differ from the user's; 0 stands for no change.
+/// How subtasks' memory and time requests differ from the user's; 0 means no change.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Adjustment {
-    /// Their memory, in thousandths of what was asked for.
+    /// Memory request, in thousandths of the user's.
     pub mem_permille: u32,
     /// The memory of the largest node, which no request is raised above.
     pub mem_max_bytes: u64,
@@ -53,52 +53,52 @@ pub enum Record {
     /// The attempt may start. This is on disk before its launch; if it never starts, only its number is used
     /// up.
     Granted { subtask: SubtaskId, attempt: Attempt },
-    /// A granted attempt was given a lane and cores.
+    /// A granted attempt was assigned a rank and cores.
     Launched {
         subtask: SubtaskId,
         attempt: Attempt,
         rank: Rank,
-        /// Its CPUs, by the OS's numbers; empty when it is not bound.
+        /// The attempt's CPUs, by OS number; empty if unbound.
         cpus: CpuSet,
-        /// The cluster's number of its node; 0 on one machine.
+        /// The node's number in the cluster; 0 on one machine.
         node: u32,
     },
     /// The attempt runs, from this checkpoint or from the beginning.
     Started {
         subtask: SubtaskId,
         attempt: Attempt,
-        /// The checkpoint it resumes from.
+        /// The checkpoint that the attempt resumes from.
         from: Option<Restart>,
     },
     /// The attempt succeeded: the subtask is committed once this is on disk.
     Done {
         subtask: SubtaskId,
         attempt: Attempt,
-        /// The result it left, if any.
+        /// The attempt's result, if it wrote one.
         result: Option<ResultMeta>,
     },
-    /// The only node with its committed result is lost: the subtask is computed again.
+    /// The only node that held the committed result is lost: the subtask is computed again.
     ResultLost { subtask: SubtaskId, attempt: Attempt },
     /// The attempt failed by itself; this counts as a restart.
     AttemptFailed {
         subtask: SubtaskId,
         attempt: Attempt,
         outcome: Outcome,
-        /// The newest valid checkpoint it left, if any.
+        /// The attempt's newest valid checkpoint, if any.
         checkpoint: Option<Restart>,
-        /// Whether it got further than any attempt before it: a new checkpoint, or more cells done.
+        /// Whether the attempt got further than any earlier one: a new checkpoint, or more cells done.
         advanced: bool,
         /// Whether the subtask is tried again.
         retry: bool,
     },
-    /// The attempt was given up; this does not count as a restart.
+    /// The attempt was abandoned; this does not count as a restart.
     GivenUp { subtask: SubtaskId, attempt: Attempt, why: GiveUp },
     /// The resources of this epoch, and the predicted time. Not used for decisions, only for the report.
     Node {
         host: String,
         /// Cores that may be used.
         cores: u32,
-        /// The number of these that ranks can use at once.
+        /// How many of the cores ranks can use at once.
         usable: u32,
         /// Predicted time to the end, in ns, if there are measurements from earlier runs.
         predicted_ns: Option<u64>,
@@ -107,19 +107,19 @@ pub enum Record {
     Measured {
         subtask: SubtaskId,
         attempt: Attempt,
-        /// When it ended, in ns since the start of the epoch.
+        /// End of the attempt, in ns since the start of the epoch.
         ended_ns: u64,
-        /// How long it ran, in ns. For a rank of a gang with several subtasks: the subtask's share, by cells.
+        /// Run time, in ns. For a gang rank with several subtasks: this subtask's share, by cells.
         ran_ns: u64,
-        /// The part of that time whose work its newest checkpoint preserves if the attempt is not done, in
-        /// ns.
+        /// The part of `ran_ns` that the newest checkpoint preserves if the attempt is not done.
         kept_ns: u64,
         /// The part of `ran_ns` that a rank of a gang spent outside MPI; 0 if that was not measured.
         worked_ns: u64,
     },
-    /// The subtask's next attempts get this much memory, or time; the other one is 0. Precedes the failure.
+    /// The subtask's next attempts get this much memory or time; the other value is 0. Precedes the record of the
+    /// failure.
     Raised { subtask: SubtaskId, mem_bytes: u64, time_s: u32 },
-    /// The requests of later subtasks follow what earlier ones took.
+    /// The requests of later subtasks are adjusted to what earlier ones used.
     Adjusted(Adjustment),
     /// Nothing new starts for the rest of this epoch.
     Stopping { reason: StopReason },

@@ -10,7 +10,7 @@ const COUNT_MAX: u32 = 1024;
 const KINDS_MAX: usize = 16;
 const NAME_BYTES_MAX: usize = 32;
 const MODEL_BYTES_MAX: usize = 64;
-/// The text form, for messages.
+/// The accepted syntax, for error messages.
 pub const FORM: &str =
     "up to 16 of NAME[:TYPE]:COUNT with commas between, such as gpu:a100:2,fpga:1, with counts up to 1024";
 
@@ -22,22 +22,22 @@ pub struct Counts(Vec<(String, u32)>);
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Device {
     pub kind: String,
-    /// Its number among those of its kind on the node, from 0.
+    /// 0-based index among the node's devices of this kind.
     pub index: u32,
-    /// The OS's number of the NUMA node that it is attached to.
+    /// OS number of the NUMA node that the device is attached to.
     pub numa: Option<u32>,
-    /// Its type, as [`model`] writes it; empty if unknown.
+    /// The device type, as [`model`] normalises it; empty if unknown.
     pub model: String,
 }
 
-/// A name becomes part of a variable's name.
+/// Whether `name` is a valid resource kind. Kinds become part of environment variable names.
 fn is_name(name: &str) -> bool {
     name.len() <= NAME_BYTES_MAX
         && name.starts_with(|c: char| c.is_ascii_lowercase())
         && name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_')
 }
 
-/// A product's name as a type: its words in lower case, with `_` between.
+/// Normalises a product name into a device type: lower-case words joined by `_`.
 #[must_use]
 pub fn model(product: &str) -> String {
     let words: Vec<_> =
@@ -46,7 +46,7 @@ pub fn model(product: &str) -> String {
     text[..text.len().min(MODEL_BYTES_MAX)].trim_end_matches('_').to_owned()
 }
 
-/// The kind and the type of a name.
+/// Splits `KIND[:TYPE]` into kind and type.
 #[must_use]
 pub fn split(name: &str) -> (&str, &str) {
     name.split_once(':').unwrap_or((name, ""))
@@ -56,7 +56,8 @@ fn join(kind: &str, model: &str) -> String {
     if model.is_empty() { kind.to_owned() } else { format!("{kind}:{model}") }
 }
 
-/// A type in a request stands for all that contain its words: a100 for nvidia_a100_80gb, but not for a1000.
+/// Whether a request matches a device. A requested type matches every type that contains its words: a100 matches
+/// nvidia_a100_80gb, but not a1000.
 #[must_use]
 pub fn accepts(request: &str, (kind, model): (&str, &str)) -> bool {
     let (wanted, words) = split(request);
@@ -66,7 +67,7 @@ pub fn accepts(request: &str, (kind, model): (&str, &str)) -> bool {
 impl Counts {
     pub const NONE: Self = Self(Vec::new());
 
-    /// Reads [`FORM`], or `none`. A name alone counts 1.
+    /// Parses [`GRES_SYNTAX`], or `none`. A name without a count counts 1.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let mut counts = Self::NONE;
@@ -86,10 +87,10 @@ impl Counts {
         Some(counts)
     }
 
-    /// A request by the options `--gpus` and `--gres`.
+    /// Builds a request from the options `--gpus` and `--gres`.
     ///
     /// # Errors
-    /// One line for the user.
+    /// A one-line message for the user.
     pub fn of_options(gpus: Option<&str>, gres: Option<&str>) -> Result<Self, String> {
         let gres = gres.unwrap_or("none");
         let mut counts =
@@ -108,7 +109,7 @@ impl Counts {
         Ok(counts)
     }
 
-    /// How many of each kind these are.
+    /// Counts devices by kind and type.
     #[must_use]
     pub fn of<'a>(devices: impl IntoIterator<Item = &'a Device>) -> Self {
         let mut kinds: Vec<String> = devices.into_iter().map(Device::name).collect();
@@ -121,7 +122,7 @@ impl Counts {
         self.0.is_empty()
     }
 
-    /// The count of all that a request for this name accepts.
+    /// The total count of the resources that match `request`.
     #[must_use]
     pub fn get(&self, request: &str) -> Option<u32> {
         self.iter()
@@ -147,7 +148,7 @@ impl Counts {
         self.iter().filter_map(|(kind, count)| there(kind).checked_div(count)).min().unwrap_or(u32::MAX)
     }
 
-    /// Removes devices for this request from `free`, those that are near first.
+    /// Takes the devices for this request out of `free`, preferring those for which `is_near` holds.
     pub fn take(&self, free: &mut Vec<Device>, is_near: impl Fn(&Device) -> bool) -> Vec<Device> {
         let mut taken = Vec::new();
         for (kind, count) in self.iter() {

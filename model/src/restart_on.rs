@@ -1,8 +1,8 @@
-//! Which failures lead to a restart: the words of `--restart-on`.
+//! Which failures lead to a restart: the values of `--restart-on`.
 
 use std::fmt;
 
-/// The reason why a job that protects its files has ended, and the remedy.
+/// Message for a job that is not restarted because it could overwrite its own files.
 pub const FILES_PROTECTED: &str =
     "not started again: that could overwrite its own files (--restarts 3 allows it)";
 
@@ -12,19 +12,19 @@ pub const FILES_PROTECTED: &str =
 pub enum Cause {
     /// A signal ended the rank, or it was killed for lack of memory.
     Signal = 1,
-    /// The node could not launch it, for lack of a resource.
+    /// The node lacked a resource to launch the rank.
     Node = 2,
     /// The attempt got further than any before it, however it ended.
     Progress = 4,
-    /// It ended by itself, with a status other than 0.
+    /// The rank exited with a non-zero status.
     Exit = 8,
 }
 
 impl Cause {
-    /// All of them, in the order in which they are written.
+    /// All causes, in display order.
     pub const ALL: [Self; 4] = [Self::Signal, Self::Node, Self::Progress, Self::Exit];
 
-    /// Its word on the command line.
+    /// The cause's keyword in `--restart-on`.
     #[must_use]
     pub fn word(self) -> &'static str {
         match self {
@@ -48,7 +48,6 @@ impl Default for RestartOn {
 impl RestartOn {
     pub const NONE: Self = Self(0);
 
-    /// Whether this cause is in the set.
     #[must_use]
     pub fn has(self, cause: Cause) -> bool {
         self.0 & cause as u8 != 0
@@ -60,7 +59,7 @@ impl RestartOn {
         self.0
     }
 
-    /// From [`RestartOn::bits`]; `None` if a bit is unknown.
+    /// The inverse of [`RestartCauseSet::bits`]; `None` if a bit is unknown.
     #[must_use]
     pub fn from_bits(bits: u8) -> Option<Self> {
         let all = Cause::ALL.into_iter().fold(0, |all, cause| all | cause as u8);

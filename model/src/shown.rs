@@ -5,7 +5,7 @@ use std::ffi::OsStr;
 use std::fmt::{self, Write as _};
 use std::os::unix::ffi::OsStrExt;
 
-/// Text to show; see [`shown`].
+/// Untrusted text that is escaped when displayed; see [`escaped`].
 #[derive(Clone, Copy, Debug)]
 pub struct Shown<'a>(&'a [u8]);
 
@@ -15,13 +15,12 @@ pub fn shown<T: AsRef<OsStr> + ?Sized>(text: &T) -> Shown<'_> {
     Shown(text.as_ref().as_bytes())
 }
 
-/// Formatting characters that reorder or hide text.
+/// Whether `c` is a formatting character that reorders or hides text.
 fn misleads(c: char) -> bool {
     matches!(c, '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{feff}' | '\u{61c}')
 }
 
-/// Displays text from others that may be escaped already: control and misleading characters are escaped,
-/// backslashes are not.
+/// Escapes control and misleading characters but not backslashes, for untrusted text that may be escaped already.
 #[must_use]
 pub fn plain(text: &str) -> String {
     text.split('\\').map(|part| shown(part).to_string()).collect::<Vec<_>>().join("\\")

@@ -1,6 +1,6 @@
-//! Slurm's way to number jobs and to write counts, for scripts and commands that were written for it.
+//! Slurm's job ids and count syntax, for scripts and commands that were written for Slurm.
 
-/// Has the value of `SLURM_JOB_ID` where that names a job of dc, and not one of a real Slurm.
+/// Variable that equals `SLURM_JOB_ID` when that id names a dc job rather than a job of a real Slurm.
 pub const OWN_JOB: &str = "DC_SLURM_JOB_ID";
 /// Set in a script that was submitted with `--no-kill`: its steps leave out the nodes that it has lost.
 pub const NO_KILL: &str = "DC_JOB_NO_KILL";
@@ -10,9 +10,9 @@ pub const ONLY_PARTITION: &str = "main";
 pub const COMMANDS: [&str; 10] =
     ["sacct", "sacctmgr", "salloc", "sbatch", "scancel", "scontrol", "sinfo", "squeue", "srun", "sshare"];
 
-/// Numbers of array tasks begin here, above those of jobs. It is larger than every index.
+/// Ids of array tasks start here, above all job ids. Larger than any task index.
 const TASKS_FROM: u64 = 10_000_000_000;
-/// Spreads the last four digits, which programs use as a port, over arrays with the same indices.
+/// Varies the last four digits of task ids, which programs use as a port, between arrays with the same indices.
 const SPREAD: u64 = 6181;
 
 fn offset(job: u64) -> u64 {
@@ -33,7 +33,7 @@ pub fn job_and_task(id: u64) -> (u64, Option<u32>) {
     if job > 0 && index.is_some() { (job, index) } else { (id, None) }
 }
 
-/// A count for each node, such as `2(x3),1`.
+/// Formats a count for each node in Slurm's syntax, such as `2(x3),1`.
 pub fn counts(of_nodes: impl IntoIterator<Item = u32>) -> String {
     let of_nodes: Vec<u32> = of_nodes.into_iter().collect();
     let run = |same: &[u32]| match same.len() {
@@ -43,7 +43,7 @@ pub fn counts(of_nodes: impl IntoIterator<Item = u32>) -> String {
     of_nodes.chunk_by(|a, b| a == b).map(run).collect::<Vec<_>>().join(",")
 }
 
-/// Reads a list of [`counts`] for at most `nodes_max` nodes.
+/// Parses the output of [`format_counts`] for at most `nodes_max` nodes.
 #[must_use]
 pub fn parse_counts(text: &str, nodes_max: usize) -> Option<Vec<u32>> {
     let mut all = Vec::new();
@@ -55,13 +55,13 @@ pub fn parse_counts(text: &str, nodes_max: usize) -> Option<Vec<u32>> {
     Some(all)
 }
 
-/// How many of so many tasks each node gets: equally many, and the first nodes one more.
+/// Divides tasks evenly among nodes; the first nodes get the remainder.
 #[must_use]
 pub fn spread(tasks: u32, nodes: u32) -> Vec<u32> {
     (0..nodes).map(|node| tasks / nodes + u32::from(node < tasks % nodes)).collect()
 }
 
-/// The tasks in their order, as runs of a node's index and a number of tasks. `plane`: as in [`crate::cluster::StepWants`].
+/// Returns the tasks in order, as runs of (node index, task count). `plane` is as in [`crate::cluster::StepRequest`].
 #[must_use]
 pub fn runs(tasks: u32, nodes: u32, plane: u32) -> Vec<(u32, u32)> {
     if plane == 0 || nodes <= 1 {
@@ -70,7 +70,7 @@ pub fn runs(tasks: u32, nodes: u32, plane: u32) -> Vec<(u32, u32)> {
     (0..tasks.div_ceil(plane)).map(|run| (run % nodes, plane.min(tasks - run * plane))).collect()
 }
 
-/// The tasks of each node in such [`runs`].
+/// Sums [`task_runs`] by node.
 #[must_use]
 pub fn tasks_of_nodes(runs: &[(u32, u32)]) -> Vec<u32> {
     let mut counts = vec![0; runs.iter().map(|(node, _)| *node as usize + 1).max().unwrap_or(0)];

@@ -12,7 +12,7 @@ use crate::cluster::{
 use crate::codec::{DecodeError, Delimited, Format, Layout, List, Opt, Reader, Text, Writer, ZeroIsNone};
 use crate::{Adjustment, EndState, layout, layouts};
 
-/// The layouts of values in files, which never change once they are released.
+/// The on-disk encoding of values, which never changes once released.
 pub struct Stored;
 
 impl Format for Stored {}
@@ -67,7 +67,7 @@ layouts! { Stored;
     enum Overlap: u8, "overlap" { 0 => Skip, 1 => Queue, 2 => Replace }
 }
 
-/// Set in an entry's stored `id` if the added fields follow its first ones.
+/// Set in an accounting entry's stored `id` if the added fields follow the original ones.
 const HAS_ADDED: u64 = 1 << 63;
 
 layout!(Stored: BookEntry, 8 * BookEntry::FIRST.0 + 4 * BookEntry::FIRST.1,
@@ -89,7 +89,7 @@ layout!(Stored: BookEntry, 8 * BookEntry::FIRST.0 + 4 * BookEntry::FIRST.1,
 });
 
 impl Wants {
-    /// Its stored bytes.
+    /// Encodes the request in the on-disk format.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         Stored::to_bytes(self)
@@ -101,14 +101,14 @@ impl Wants {
 }
 
 impl Table {
-    /// Appends its stored bytes.
+    /// Appends the table in the on-disk format.
     pub fn encode(&self, w: &mut Writer) {
         Stored::put(self, w);
     }
 }
 
 impl Position {
-    /// Appends its stored bytes.
+    /// Appends the position in the on-disk format.
     pub fn encode(self, w: &mut Writer) {
         Stored::put(&self, w);
     }

@@ -38,18 +38,18 @@ impl fmt::Display for Block {
     }
 }
 
-/// The unit of work. Its id is its place in the job's list.
+/// The unit of work. A subtask's id is its position in the job's list.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Subtask {
-    /// Its name in the user's list; a subtask without one is shown by its number.
+    /// The name from the user's list; an unnamed subtask is shown by its number.
     pub name: Option<Box<str>>,
-    /// Its cost in effective cells; 0 means that there is nothing to do.
+    /// Cost in effective cells; 0 means that there is nothing to do.
     pub cells: u64,
-    /// Cores it needs; at least 1.
+    /// Required cores; at least 1.
     pub cores: u32,
-    /// Memory it needs, in bytes; 0: unknown, so it does not wait for memory.
+    /// Required memory, in bytes. 0 means unknown: the subtask does not wait for memory.
     pub mem_bytes: u64,
-    /// Its block of the domain, when it was cut from one.
+    /// The subtask's block, if it was cut from a domain.
     pub block: Option<Block>,
     /// Arguments after the kernel's own, as bytes.
     pub args: Args,
@@ -62,7 +62,7 @@ impl Subtask {
         Self { name: None, cells, cores, mem_bytes: 0, block: None, args: Args::default() }
     }
 
-    /// The name shown to people: its own, or else its number.
+    /// The subtask's name, or else its number.
     #[must_use]
     pub fn shown(&self, id: crate::SubtaskId) -> String {
         self.name.as_deref().map_or_else(|| id.to_string(), str::to_owned)

@@ -1,9 +1,10 @@
 //! The variables that name the temporary directory of a script's run.
 
-/// They always name it. TMPDIR does too, unless [`KEEP`] is set.
+/// Variables that always name the script's temporary directory. TMPDIR does too, unless [`KEEP_TMPDIR_VARIABLE`] is
+/// set.
 pub const OWN: [&str; 2] = ["DC_TMPDIR", "SLURM_TMPDIR"];
 pub const KEEP: &str = "DC_KEEP_TMPDIR";
-/// The base of these directories where no other is named, or can be used.
+/// Base for temporary directories when no other is configured or usable.
 pub const FALLBACK: &str = "/tmp";
 
 /// The value of a variable in a list of `NAME=value`.
@@ -12,7 +13,8 @@ pub fn variable<'a>(env: &'a [Vec<u8>], name: &str) -> Option<&'a [u8]> {
     env.iter().rev().find_map(|var| var.strip_prefix(name.as_bytes())?.strip_prefix(b"="))
 }
 
-/// For a job that a script has submitted, and that may outlive it: replaces the script's directory by its base.
+/// Replaces a script's temporary directory by its base in the environment of a job that the script submits, because the
+/// job may outlive the script.
 pub fn leave(env: &mut Vec<Vec<u8>>) {
     let Some(dir) = variable(env, OWN[0]).map(<[u8]>::to_vec) else { return };
     let is_inside = variable(env, "TMPDIR").is_some_and(|tmpdir| tmpdir.starts_with(&dir));

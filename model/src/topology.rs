@@ -8,9 +8,9 @@ use crate::CpuSet;
 pub struct Core {
     /// hwloc's logical index on the whole machine; shown beside the OS's CPU numbers.
     pub logical: u32,
-    /// Its allowed hardware threads, by the OS's numbers; never empty.
+    /// The core's allowed hardware threads, by OS number; never empty.
     pub cpus: CpuSet,
-    /// Index of its last-level cache, counted from 0 over the machine.
+    /// Machine-wide index of the core's last-level cache, from 0.
     pub l3: u32,
     pub numa: u32,
     pub package: u32,
@@ -20,7 +20,7 @@ pub struct Core {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NumaDomain {
     pub os_index: u32,
-    /// Its memory, in bytes.
+    /// The domain's memory, in bytes.
     pub memory_bytes: u64,
 }
 
@@ -30,7 +30,7 @@ pub struct Topology {
     pub host: String,
     /// Allowed cores in logical order; never empty.
     pub cores: Vec<Core>,
-    /// NUMA domains of those cores.
+    /// The NUMA domains that have allowed cores.
     pub numa: Vec<NumaDomain>,
 }
 

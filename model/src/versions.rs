@@ -1,11 +1,11 @@
 //! Versions of the messages between dc's processes.
 //!
-//! Daemons are upgraded one by one, while jobs run, so two releases must be able to communicate. Each side
-//! sends its versions in its first message ([`Versions::can_talk_to`]). A new version only appends fields to
-//! a message: a reader skips unknown fields, and has a default for those that an older side did not send. A
-//! new kind of message is sent only to a side whose version has it.
+//! Daemons are upgraded one by one, while jobs run, so two releases must be able to communicate. Each side sends its
+//! versions in its first message ([`ProtocolVersions::is_compatible_with`]). A new version only appends fields to a
+//! message: a reader skips unknown fields, and has a default for those that an older side did not send. A new kind of
+//! message is sent only to a side whose version has it.
 
-/// The newest and the oldest version that a program speaks.
+/// The range of protocol versions that a program supports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Versions {
     pub newest: u16,

@@ -1,12 +1,12 @@
 //! The messages between dcrun and the starter over their socket, and their frames.
 //!
-//! A frame is a length (u32, of what follows), a kind (u8) and a body, little-endian. The first message each
-//! way carries [`crate::VERSIONS`]. A second socket carries only [`Output`] frames, so that a slow reader of
-//! output never delays a decision. Important reports are numbered ([`FromStarter::Numbered`]) and kept until they
-//! are acknowledged.
+//! A frame is a length (u32, of what follows), a kind (u8) and a body, little-endian. The first message each way
+//! carries [`crate::PROTOCOL_VERSIONS`]. A second socket carries only [`OutputFrame`]s, so that a slow reader of output
+//! never delays a decision. Important reports are numbered ([`FromStarter::Numbered`]) and kept until they are
+//! acknowledged.
 //!
-//! A serving starter (`dc-starter serve`) outlives its clients: each connection begins with an [`Opening`];
-//! output has offsets, which count the bytes of all [`Output`] frames since the starter's beginning.
+//! A serving starter (`dc-starter serve`) outlives its clients. Each connection starts with a
+//! [`StarterConnectionKind`]. Output offsets count the bytes of all [`OutputFrame`]s since the starter started.
 
 mod fence;
 mod frames;

@@ -7,7 +7,7 @@ use dc_model::Subtask;
 /// that begin with a `#`.
 ///
 /// # Errors
-/// When there is no command, or one contains a byte that no argument can have.
+/// The list has no command, or a command contains a NUL byte.
 pub fn commands(bytes: &[u8], default_cores: u32) -> Result<Vec<Subtask>, ListError> {
     let mut subtasks = Vec::new();
     for (line, command) in (1..).zip(text::plain(bytes).split(|byte| *byte == b'\n')) {

@@ -8,7 +8,7 @@ use super::{List, ListError, ListProblem, Wishes};
 use csv::ByteRecord;
 use std::borrow::Cow;
 
-/// The header must be within this many rows from the beginning.
+/// The header must be among the first this many rows.
 const TITLES_MAX: usize = 10;
 
 pub(super) fn read(text: &[u8], wishes: &Wishes) -> Result<List, ListError> {
@@ -79,7 +79,7 @@ fn header_place(rows: &[(u64, ByteRecord)]) -> usize {
     rows.iter().position(has_known).or_else(|| rows.iter().position(has_two)).unwrap_or(0)
 }
 
-/// The text, with a leading `#` removed if the first line is a header written as a comment.
+/// Removes the leading `#` if the first line is a header written as a comment.
 fn with_header(text: &[u8]) -> Cow<'_, [u8]> {
     let begin = text.iter().position(|byte| !byte.is_ascii_whitespace()).unwrap_or(0);
     let first = text.get(begin..).unwrap_or_default().split(|byte| *byte == b'\n').next().unwrap_or_default();
@@ -92,8 +92,8 @@ fn with_header(text: &[u8]) -> Cow<'_, [u8]> {
     Cow::Owned(text)
 }
 
-/// The separator of fields: the one in Excel's `sep=` line; else the most frequent one in the first line that
-/// has any, outside of quotes.
+/// Detects the field separator: the one in Excel's `sep=` line, or else the most frequent one outside quotes in the
+/// first line that has any.
 fn delimiter(text: &[u8]) -> u8 {
     let lines = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii_end);
     for line in lines.filter(|line| !line.starts_with(b"#")).take(TITLES_MAX) {
@@ -119,7 +119,7 @@ struct Lines<'a> {
 }
 
 impl Lines<'_> {
-    /// The line in which a row begins.
+    /// Returns the number of the line on which `row` starts.
     fn of(&mut self, row: &csv::ByteRecord) -> u64 {
         let begin = row.position().and_then(|place| usize::try_from(place.byte()).ok()).unwrap_or(self.at);
         let passed = self.bytes.get(self.at..begin).unwrap_or_default();
@@ -140,8 +140,8 @@ fn empty_line_bytes(text: &[u8]) -> Option<usize> {
     (line.starts_with(b"#") || line.iter().all(|byte| matches!(byte, b'\r' | b'\n'))).then_some(length)
 }
 
-/// The line in which an unclosed quoted field begins. Without this check the rest of the file would become
-/// part of the field.
+/// Returns the line on which an unclosed quoted field starts. Without this check the field would swallow the rest of
+/// the file.
 fn open_quote(bytes: &[u8], delimiter: u8) -> Option<u64> {
     enum At {
         LineBegin,

@@ -30,7 +30,8 @@ impl Decimals {
         Cow::Borrowed(field)
     }
 
-    /// Refuses a number such as 40.310 beside decimal commas. Returns a note if the table does not show its meaning.
+    /// Rejects a number such as 40.310 in a table with decimal commas. Returns a warning if the table leaves its
+    /// meaning open.
     pub fn check(self) -> Result<Option<String>, ListError> {
         let Some((line, value)) = self.grouped else { return Ok(None) };
         if self.has_comma {
@@ -45,7 +46,7 @@ fn is_digits(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// Digits on both sides of the mark, and perhaps an exponent.
+/// Whether `number` has digits on both sides of `mark`, with an optional exponent.
 fn is_decimal(number: &str, mark: char) -> bool {
     let (mantissa, exponent) = number.split_once(['e', 'E']).unwrap_or((number, "0"));
     let parts = mantissa.split_once(mark);

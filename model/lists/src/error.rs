@@ -26,24 +26,22 @@ pub enum ListError {
     },
 }
 
-/// What is wrong with a line. Text from the file is shown escaped, and cut if it is long.
+/// An error in one line of a subtask list. Text from the file is escaped, and shortened if long.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ListProblem {
     /// A NUL byte, which no argument can hold.
     #[error("a NUL byte in column {column}; this is not a text file")]
     Nul {
-        /// In bytes, from 1.
+        /// 1-based byte position in the line.
         column: usize,
     },
-    /// An unclosed quote.
     #[error("the quote in column {column} is not closed on this line")]
     Quote {
-        /// In bytes, from 1.
+        /// 1-based byte position in the line.
         column: usize,
     },
     #[error("\"{found}\" is not a weight: wanted a number, 0 or more")]
     Weight { found: String },
-    /// An invalid name.
     #[error(
         "\"{name}\" is not a name: 1 to {NAME_BYTES_MAX} of A-Z a-z 0-9 . _ -, the first neither '.' nor '-'; in quotes it may have other characters"
     )]
@@ -56,37 +54,35 @@ pub enum ListProblem {
     NameTwice { name: String, first_line: u64 },
     #[error("{name} has no cells; a line is: name cells [cores] [arguments]")]
     NoCells { name: String },
-    /// A negative number of cells.
     #[error("{name} (column {column}): its cells are negative: \"{cells}\"")]
     CellsNegative {
         name: String,
-        /// In bytes, from 1.
+        /// 1-based byte position in the line.
         column: usize,
         cells: String,
     },
-    /// A number of cells that is not a whole number.
     #[error("{name} (column {column}): its cells are not a whole number: \"{cells}\"")]
     CellsNumber {
         name: String,
-        /// In bytes, from 1.
+        /// 1-based byte position in the line.
         column: usize,
         cells: String,
     },
-    /// A number of cells above 64 bits.
+    /// The cell count does not fit in 64 bits.
     #[error("{name} (column {column}): its cells are above {}: \"{cells}\"", u64::MAX)]
     CellsOverflow {
         name: String,
-        /// In bytes, from 1.
+        /// 1-based byte position in the line.
         column: usize,
         cells: String,
     },
-    /// The total number of cells so far is above 64 bits.
+    /// The running total of cells does not fit in 64 bits.
     #[error("with {name} the cells of all subtasks are above {}", u64::MAX)]
     TotalOverflow { name: String },
     #[error("{name} (column {column}): it needs at least 1 core (quote an argument that is a number)")]
     NoCores {
         name: String,
-        /// In bytes, from 1.
+        /// 1-based byte position in the line.
         column: usize,
     },
     /// A number of cores that overflows.
@@ -95,7 +91,7 @@ pub enum ListProblem {
     )]
     CoresOverflow {
         name: String,
-        /// In bytes, from 1.
+        /// 1-based byte position in the line.
         column: usize,
         cores: String,
     },
@@ -121,7 +117,7 @@ pub enum ListProblem {
     NoColumn { column: String },
     #[error("the column {column} is there twice")]
     ColumnTwice { column: String },
-    /// A row with another number of fields than the header.
+    /// A row's field count differs from the header's.
     #[error(
         "the number of fields is {found}, in the header it is {expected}; a field with a comma must be \
          quoted"
@@ -130,20 +126,18 @@ pub enum ListProblem {
     /// An unclosed quoted field.
     #[error("a quoted field that begins in this line is not closed")]
     OpenQuote,
-    /// An unclosed quote in arguments.
     #[error("{name}: a quote in its args is not closed")]
     ArgsQuote { name: String },
     #[error(
         "{value} is ambiguous in a table with decimal commas: save the table without thousands separators"
     )]
     Grouped { value: String },
-    /// An invalid value.
     #[error("{name}: \"{value}\" is wrong for {column}: {wanted} is needed")]
     Value { name: String, column: &'static str, value: String, wanted: &'static str },
     /// Text that is not a JSON object.
     #[error("column {column}: {why}")]
     Json {
-        /// In bytes, from 1.
+        /// 1-based byte position.
         column: usize,
         why: String,
     },

@@ -65,7 +65,7 @@ fn object_bytes(text: &[u8]) -> Result<usize, ListProblem> {
             _ => {}
         }
         if depth == 0 {
-            // At position 0 no object begins; at any other position one ends.
+            // Depth 0 at position 0 means that no object starts here; at any later position the object ends.
             return if at > 0 {
                 Ok(at + 1)
             } else {
@@ -80,7 +80,7 @@ fn json(column: usize, why: impl Into<String>) -> ListProblem {
     ListProblem::Json { column, why: why.into() }
 }
 
-/// `all`: with the first object, the whole list.
+/// Adds one object as a row. `all` is the whole input, passed with the first object only.
 fn add(table: &mut Table<'_>, object: &[u8], line: u64, all: Option<&[u8]>) -> Result<(), ListProblem> {
     let Object(pairs) = serde_json::from_slice(object).map_err(|error| {
         let said = error.to_string();

@@ -40,18 +40,18 @@ pub struct Wishes {
 /// A parsed list.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct List {
-    /// Its subtasks, including those of cost 0: a subtask's id is its position in the list.
+    /// All subtasks, including those of cost 0. A subtask's id is its position in the list.
     pub subtasks: Vec<Subtask>,
-    /// How many of the kernel's words are the same for all subtasks; the others precede each subtask's own
-    /// arguments.
+    /// Number of leading words of the kernel's command that all subtasks share. The remaining words precede each
+    /// subtask's own arguments.
     pub shared_words: usize,
-    /// The names of the columns that are parameters, as the list has them.
+    /// Names of the parameter columns, as spelt in the list.
     pub parameters: Vec<Vec<u8>>,
     /// Hints for the user, one line each.
     pub notes: Vec<String>,
 }
 
-/// The format of a list.
+/// The file format of a subtask list.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Format {
     /// Lines of fields separated by spaces.
@@ -84,7 +84,7 @@ impl Format {
     }
 }
 
-/// Parses a list in this format.
+/// Parses a subtask list in the given format.
 pub fn read_as(format: Format, bytes: &[u8], wishes: &Wishes) -> Result<List, ListError> {
     let text = text::plain(bytes);
     match format {
@@ -94,9 +94,8 @@ pub fn read_as(format: Format, bytes: &[u8], wishes: &Wishes) -> Result<List, Li
     }
 }
 
-/// The name of a subtask in a table or in quotes: any text on one line that does not begin like a relative path or
-/// an option. Bytes that are not UTF-8 are taken as
-/// Latin-1, as older spreadsheets save it.
+/// Parses a subtask name from a table or from quotes: any single line of text that does not start like a relative path
+/// or an option. Invalid UTF-8 is read as Latin-1, which older spreadsheets write.
 #[must_use]
 pub fn label(text: &[u8]) -> Option<String> {
     let latin = || text.iter().copied().map(char::from).collect();
@@ -114,7 +113,7 @@ pub fn is_name(text: &[u8]) -> bool {
     letters && (1..=NAME_BYTES_MAX).contains(&text.len()) && !matches!(text.first(), Some(b'.' | b'-'))
 }
 
-/// Prepares text from the file for a message.
+/// Escapes and shortens text from the file for an error message.
 fn shown(text: &[u8]) -> String {
     let head = text.get(..NAME_BYTES_MAX + 1).unwrap_or(text);
     let more = if head.len() < text.len() { "…" } else { "" };

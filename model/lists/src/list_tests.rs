@@ -141,7 +141,7 @@ proptest! {
         prop_assert_eq!(read(text.as_bytes(), 1).unwrap(), wanted);
     }
 
-    /// Any bytes give an answer or an error, never a panic, and the message has no control characters.
+    /// Arbitrary input yields a list or an error without control characters, never a panic.
     #[test]
     fn no_bytes_make_it_panic(bytes in prop::collection::vec(prop_oneof![
         prop::sample::select(b"a1 \t\n\r#'\"-0".as_slice()), any::<u8>(),

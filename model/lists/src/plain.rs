@@ -65,7 +65,7 @@ fn has_gaps(text: &[u8]) -> bool {
     all_alike && differs
 }
 
-/// Parses the subtask of a line, if it has one. `gaps`: two tabs enclose an empty field.
+/// Parses the subtask on a line, if there is one. With `allow_empty_fields`, two tabs enclose an empty field.
 fn subtask(text: &[u8], wishes: &Wishes, gaps: bool) -> Result<Option<Subtask>, ListProblem> {
     if let Some(at) = text.iter().position(|byte| *byte == 0) {
         return Err(ListProblem::Nul { column: at + 1 });
@@ -120,7 +120,7 @@ fn try_cores(name: &str, field: &Field<'_>) -> Result<u32, ListProblem> {
     }
 }
 
-/// A whole number as programs write floats: 40310.0 or 4.031e+04. In 40.000 the point may separate thousands.
+/// Parses an integer written as a float: 40310.0 or 4.031e+04. Rejects 40.000, where the point may separate thousands.
 pub(super) fn whole(text: &[u8]) -> Option<u64> {
     let text = std::str::from_utf8(text).ok()?;
     let is_grouped = text.strip_suffix(".000").is_some_and(|high| high.len() <= 3 && !high.starts_with('0'));
@@ -143,7 +143,7 @@ pub(super) struct Field<'a> {
     /// The field as written, including quotes.
     pub raw: &'a [u8],
     pub value: Vec<u8>,
-    /// Its column, in bytes from 1.
+    /// 1-based byte position in the line.
     column: usize,
 }
 
@@ -159,12 +159,12 @@ pub(super) fn is_blank(byte: u8) -> bool {
 }
 
 impl<'a> Fields<'a> {
-    /// The fields of a list's line, up to a comment.
+    /// Tokenizes a line of a list, up to a comment.
     pub fn new(text: &'a [u8]) -> Self {
         Self { text, at: 0, comments: true }
     }
 
-    /// The words of a field with arguments, in which `#` has no special meaning.
+    /// Tokenizes an `args` field, in which `#` has no special meaning.
     pub fn of_args(text: &'a [u8]) -> Self {
         Self { text, at: 0, comments: false }
     }
@@ -173,7 +173,7 @@ impl<'a> Fields<'a> {
         self.text.get(self.at).copied()
     }
 
-    /// The next field, up to the end of the line or a comment.
+    /// Returns the next field; `None` at the end of the line or at a comment.
     pub fn try_next(&mut self) -> Result<Option<Field<'a>>, ListProblem> {
         while self.peek().is_some_and(is_blank) {
             self.at += 1;

@@ -7,14 +7,13 @@ use dc_model::args::VARIABLE_MARK;
 use dc_model::{Subtask, size};
 use std::collections::BTreeSet;
 
-/// The columns that dc knows.
 const COLUMNS: [&str; 5] = ["name", "cells", "cores", "mem", "args"];
-/// If numbers of cells have fractions, cells are counted in units of 1/`PARTS`.
+/// If any cell count has a fraction, all cell counts are multiplied by this factor.
 const PARTS: u64 = 1000;
 /// Row names that indicate a sum of the rows above.
 const SUMS: [&str; 9] =
     ["total", "totals", "sum", "grand total", "subtotal", "summe", "gesamt", "totale", "totaal"];
-/// A column of this name is a parameter too: in ensembles it is the member.
+/// The `mem` column is also passed as a parameter, because in ensembles it names the member.
 const MEM: &str = "mem";
 
 /// Maps a header's field to one of dc's columns.
@@ -37,7 +36,7 @@ struct Column {
 }
 
 impl Column {
-    /// The prefix of its environment variable, if it has one.
+    /// The `NAME=` prefix of the column's environment variable, if it has one.
     fn variable(&self) -> Option<&[u8]> {
         match &self.role {
             Role::Parameter(variable) => Some(variable),
@@ -55,7 +54,7 @@ pub(super) struct Row<'a> {
     pub args: Option<Vec<Vec<u8>>>,
 }
 
-/// The subtasks parsed so far.
+/// Collects and validates the subtasks of a list, whatever its format.
 pub(super) struct Table<'a> {
     wishes: &'a Wishes,
     columns: Vec<Column>,
@@ -84,7 +83,7 @@ impl<'a> Table<'a> {
         }
     }
 
-    /// Sets the columns.
+    /// Defines the columns from a header row.
     pub fn begin(&mut self, header: &[&[u8]]) -> Result<(), ListProblem> {
         let names: Vec<&[u8]> = header.iter().map(|name| name.trim_ascii()).collect();
         if let Some((_, theirs)) =
@@ -144,7 +143,7 @@ impl<'a> Table<'a> {
         self.columns.iter().position(|column| column.name == name)
     }
 
-    /// Splits a word into text and the columns whose names it contains in braces.
+    /// Splits a word into literal text (`Ok`) and the indices of the columns that it names in braces (`Err`).
     fn pieces<'w>(&'w self, word: &'w [u8]) -> impl Iterator<Item = Result<&'w [u8], usize>> {
         let mut rest = word;
         std::iter::from_fn(move || {
@@ -165,7 +164,6 @@ impl<'a> Table<'a> {
         })
     }
 
-    /// Adds a row of a table.
     pub fn add(&mut self, line: u64, row: Row<'_>) -> Result<(), ListProblem> {
         let value = |at: usize| row.values.get(at).copied().unwrap_or_default();
         self.sum = self.sum.take().or_else(|| Some((line, as_sum(value(0).trim_ascii())?)));
@@ -229,8 +227,8 @@ impl<'a> Table<'a> {
         Ok(())
     }
 
-    /// Parses a number of cells in a spreadsheet's format: 40310.0 is a whole number. From the first fraction
-    /// on, all cells are counted in parts.
+    /// Parses a cell count as spreadsheets write it: 40310.0 is an integer. The first fraction scales all counts by
+    /// `FRACTION_SCALE`.
     fn try_cells(&mut self, name: &str, text: &[u8]) -> Result<u64, ListProblem> {
         let is_separator = |c: char| ",.'".contains(c) || c.is_whitespace();
         let bad = || {
@@ -296,7 +294,7 @@ impl<'a> Table<'a> {
         Ok(List { subtasks: self.subtasks, shared_words: self.shared_words, parameters, notes })
     }
 
-    /// The names in braces among the kernel's arguments that a table does not have. `${name}` is the shell's.
+    /// Names in braces in the kernel's arguments that match no column. `${name}` is left to the shell.
     fn unknown_names(&self) -> BTreeSet<String> {
         let mut names = BTreeSet::new();
         for word in self.wishes.kernel.iter().skip(1).filter(|_| !self.columns.is_empty()) {
@@ -313,7 +311,7 @@ impl<'a> Table<'a> {
         names
     }
 
-    /// The first subtask whose name was used before.
+    /// Returns the line and error of the first subtask that repeats a name.
     fn second_of_a_name(&self) -> Option<(u64, ListProblem)> {
         let name = |at: &u32| self.subtasks.get(*at as usize).and_then(|subtask| subtask.name.as_deref());
         let mut order: Vec<u32> = (0..self.subtasks.len() as u32).filter(|at| name(at).is_some()).collect();
@@ -331,7 +329,7 @@ pub(super) fn try_name(text: &[u8]) -> Result<String, ListProblem> {
     label(text).ok_or_else(|| ListProblem::Label { name: shown(text) })
 }
 
-/// The text, if it names a sum of rows.
+/// Returns the text, escaped, if it labels a row of totals.
 fn as_sum(text: &[u8]) -> Option<String> {
     let word = text.strip_suffix(b":").unwrap_or(text);
     SUMS.iter().any(|sum| word.eq_ignore_ascii_case(sum.as_bytes())).then(|| shown(text))

@@ -216,7 +216,7 @@ fn the_format_is_told_by_name_and_else_by_content() {
 }
 
 proptest! {
-    /// Any bytes give an answer or an error, never a panic.
+    /// Arbitrary input yields a list or an error, never a panic.
     #[test]
     fn no_bytes_make_it_panic(head in 0usize..4, tail in prop::collection::vec(any::<u8>(), 0..80)) {
         let heads: [&[u8]; 4] = [b"name,cells,args\n", b"{\"name\":\"a\",", b"", b"name,cells\n\""];

@@ -3,14 +3,14 @@
 use super::{ListError, ListProblem, text};
 use dc_model::Subtask;
 
-/// Cells of the largest weight, where weights are not whole numbers.
+/// The cell count that the largest weight is scaled to if any weight has a fraction.
 const CELLS_MAX: f64 = 1e6;
 
 /// Creates a subtask for each weight. Skips blank lines, and lines that begin with a `#`. A rank exists whatever
 /// its weight: each costs at least one cell.
 ///
 /// # Errors
-/// When there is no weight, or a line is no number from 0 on.
+/// The list has no weight, or a line is not a non-negative number.
 pub fn weights(bytes: &[u8], default_cores: u32) -> Result<Vec<Subtask>, ListError> {
     let mut weights = Vec::new();
     for (line, text) in (1..).zip(text::plain(bytes).split(|byte| *byte == b'\n')) {

@@ -1,4 +1,4 @@
-//! An alarm that has begun and not ended, as `dcctl alarms` lists it. Since version 6.
+//! Active alarms, as `dcctl alarms` lists them. Since version 6.
 
 use crate::layouts;
 use crate::wire::Wire;
@@ -7,10 +7,10 @@ use crate::wire::Wire;
 pub struct AlarmRow {
     pub condition: String,
     pub subject: String,
-    /// In milliseconds since 1970.
+    /// Start of the alarm, in ms since 1970.
     pub since_ms: u64,
     pub text: String,
-    /// The command has run for its begin, and that is on disk.
+    /// The alarm command has run for the alarm's start, and that fact is on disk.
     pub is_reported: bool,
 }
 

@@ -4,11 +4,11 @@ use crate::codec::{CutText, DecodeError, Layout, Reader, Writer};
 
 /// The longest text of a row, in bytes.
 pub const TEXT_BYTES_MAX: usize = 1024;
-/// The same for the texts beyond [`Row::FIRST`], so that a page fits into a message.
+/// Length limit of the texts beyond [`AccountingRow::ORIGINAL_FIELD_COUNTS`], so that a page fits into a message.
 const ADDED_BYTES_MAX: usize = 256;
-/// The most jobs in one answer.
+/// Maximum number of jobs in one reply.
 pub const PAGE_JOBS: usize = 1500;
-/// The most values of one filter.
+/// Maximum number of values in one filter.
 pub const VALUES_MAX: usize = 1000;
 /// `ended_ms` of a job that has not ended; also the largest number that the database holds.
 pub const NOT_ENDED: u64 = i64::MAX as u64;
@@ -17,7 +17,7 @@ pub const NOT_ENDED: u64 = i64::MAX as u64;
 pub trait Row: Default {
     const NUMBERS: &[&str];
     const TEXTS: &[&str];
-    /// How many numbers and texts it had when it was first released. Bytes have the added ones apart.
+    /// How many number and text fields the row had when first released. Fields added later are encoded separately.
     const FIRST: (usize, usize);
 
     fn fields(&self) -> (Vec<u64>, Vec<&str>);
@@ -48,7 +48,7 @@ pub trait Row: Default {
             || texts[Self::FIRST.1..].iter().any(|text| !text.is_empty())
     }
 
-    /// The added numbers, then the added texts, each behind their count.
+    /// Writes the added numbers, then the added texts, each preceded by their count.
     fn put_added(&self, w: &mut Writer) {
         let (numbers, texts) = self.fields();
         w.u8((numbers.len() - Self::FIRST.0) as u8);
@@ -57,7 +57,7 @@ pub trait Row: Default {
         texts[Self::FIRST.1..].iter().for_each(|text| CutText::<ADDED_BYTES_MAX>::put_str(text, w));
     }
 
-    /// Fields of a later release are skipped.
+    /// Reads the added fields, skipping those of a later release.
     fn get_added(&mut self, r: &mut Reader<'_>) -> Result<(), DecodeError> {
         let (mut numbers, mut texts) = self.fields_mut();
         for at in 0..usize::from(r.u8()?) {
@@ -128,7 +128,7 @@ row! {
 /// Selects jobs. An empty list accepts every value.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Query {
-    /// These jobs and their steps.
+    /// Selects these jobs and their steps.
     pub ids: Vec<u64>,
     pub uids: Vec<u64>,
     pub names: Vec<String>,
@@ -136,18 +136,18 @@ pub struct Query {
     pub queues: Vec<String>,
     pub states: Vec<String>,
     pub without_steps: bool,
-    /// The least `ended_ms`, `id` and `position`, compared in this order, which is that of answers.
+    /// Lower bound on (`ended_ms`, `id`, `position`), the key by which replies are sorted.
     pub from: [u64; 3],
-    /// Of the rows of single tasks, only those with these `position`s.
+    /// Restricts rows of single array tasks to these `position`s.
     pub positions: Vec<u64>,
     /// Listed jobs were submitted before this time; summed jobs ended before it.
     pub until_ms: u64,
-    /// Texts of [`Sum`] to group by; empty: jobs are listed.
+    /// Text fields of [`AccountingTotals`] to group by; if empty, jobs are listed.
     pub by: Vec<String>,
 }
 
 impl Query {
-    /// Whether a filter has more than [`VALUES_MAX`] values.
+    /// Whether a filter has more than [`FILTER_VALUES_MAX`] values.
     #[must_use]
     pub fn is_too_long(&self) -> bool {
         let texts = [&self.names, &self.accounts, &self.queues, &self.states].map(Vec::len);

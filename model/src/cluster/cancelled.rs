@@ -4,9 +4,9 @@
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Cancelled {
     Stopping,
-    /// It had ended before, with this status.
+    /// The job had already ended, with this status.
     Ended(u8),
-    /// Skipped: its state is not among the requested ones.
+    /// The job's state is not among the requested ones.
     Passed,
     NotYours,
     /// No job has that number.

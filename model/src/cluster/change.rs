@@ -3,32 +3,32 @@
 use super::{Hold, PolicyChange, Ticket, Waits, Wants};
 use crate::job::Array;
 
-/// What is changed; the rest stays.
+/// A partial update of a job; unset fields stay as they are.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Change {
-    /// The job runs: it is stopped, and waits again.
+    /// Stop the running job and return it to the queue.
     pub requeue: bool,
     pub held: Option<Hold>,
-    /// Not before this time, in ns since 1970; 0: at any time.
+    /// Earliest start, in ns since 1970; 0: any time.
     pub begin_ns: Option<u64>,
-    /// Other jobs to wait for: of these waits [`Waits::after`], [`Waits::is_singleton`] and [`Waits::is_any`] count.
+    /// New dependencies. Only [`Waits::after`], [`Waits::is_singleton`] and [`Waits::is_any`] are used.
     pub others: Option<Waits>,
-    /// In ns; 0: none.
+    /// New time limit, in ns; 0: none.
     pub time_limit_ns: Option<u64>,
     pub name: Option<String>,
-    /// Another queue or account. A command leaves a name empty to keep it; the journal has the complete ticket.
+    /// A new queue or account. A client leaves a name empty to keep it; the journal has the complete value.
     pub ticket: Option<Ticket>,
     pub priority: Option<u32>,
     /// The scheduler turns `time_limit_ns` into this for an array; 0: none.
     pub task_time_s: Option<u32>,
-    /// Counts only together with a ticket, in which the names may be empty. Since version 6.
+    /// Applied only together with `ticket`, in which the names may be empty. Since version 6.
     pub policy: Option<Box<PolicyChange>>,
     /// Only these tasks of an array are requeued.
     pub tasks: Option<Array>,
 }
 
 impl Change {
-    /// Applies all but the name, which is in the job record.
+    /// Applies every change except the name, which is stored in the job record.
     pub fn apply(&self, wants: &mut Wants) {
         if let Some(ns) = self.time_limit_ns {
             let limit = wants

@@ -1,9 +1,8 @@
-//! Messages between a user's command and dcsched. A command numbers its requests, and an answer repeats the
-//! number; messages about a job to its attached followers carry none.
+//! Messages between a user's command and dcsched. A command numbers its requests, and each reply repeats the number.
+//! Messages to a job's subscribers carry no number.
 //!
-//! A follower of a job keeps a replica of its durable state: [`ToClient::Records`] brings the job's decisions
-//! in order, numbered within the job. After a lost connection it resumes after the last decision it has
-//! (`after`).
+//! A subscriber keeps a replica of the job's durable state: [`ToClient::Records`] delivers the job's records in order,
+//! numbered within the job. After a lost connection the subscriber resumes after the last record it has (`after`).
 
 use super::books::{Entry, Query, Sum};
 use super::cron::{self, NextRun};
@@ -15,7 +14,7 @@ use crate::codec::DecodeError;
 use crate::job::Array;
 use crate::{JobUuid, SubtaskId};
 
-/// What a command may send.
+/// The message kinds that a command may send.
 pub const FROM_CLIENT: &[Kind] = &[
     (0x40, "submit", SUBMIT_BYTES_MAX + (512 << 10)),
     (0x41, "attach", 64),
@@ -51,10 +50,10 @@ pub const ENROL: u8 = 0x50;
 /// The kind of [`FromClient::ListNodes`], which a submit host may send too.
 pub const LIST_NODES: u8 = 0x45;
 
-/// The first version with [`FromClient::ListHeld`] and [`Wants::holds`].
+/// The first version with [`FromClient::ListAllocationNodes`] and [`ResourceRequest::own_allocation`].
 pub const ALLOCATIONS_SINCE: u16 = 5;
 
-/// What dcsched may send to a command.
+/// The message kinds that dcsched may send to a command.
 pub const TO_CLIENT: &[Kind] = &[
     (0x60, "accepted", 64),
     (0x61, "refused", 8 << 10),
@@ -96,7 +95,7 @@ pub enum WhichJob {
     Uuid(JobUuid),
 }
 
-/// A job's decision: spool's number for its kind, and its payload (docs/spool-format.md).
+/// A job's record, encoded: the spool's number for its kind, and its payload (docs/spool-format.md).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RecordBytes {
     pub kind: u16,
@@ -105,22 +104,21 @@ pub struct RecordBytes {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum FromClient {
-    /// Submits a job. The same key again means the same job, so a command that missed the answer can repeat
-    /// this.
+    /// Submits a job. Idempotent: the same key means the same job, so a command that missed the reply can repeat the
+    /// request.
     Submit {
         request: u64,
         /// 128 random bits, made once for this job.
         key: [u8; 16],
-        /// What the job requires of the cluster.
         wants: Box<Wants>,
         /// The job record in spool's format; it contains the job's uuid.
         record: Vec<u8>,
     },
-    /// Follows a job, from the decision after `after` on.
+    /// Subscribes to a job's records, starting behind record `after`.
     Attach {
         request: u64,
         job: WhichJob,
-        /// The last decision that the follower has; 0: none.
+        /// The last record that the subscriber has; 0: none.
         after: u64,
     },
     /// As [`FromClient::Attach`], but without any effect on the job: a watcher does not count as the job's
@@ -145,27 +143,27 @@ pub enum FromClient {
         /// Only jobs in one of these states, named as in lists; empty: any state.
         states: Vec<String>,
     },
-    /// Cancels tasks of an array. Since version [`ALLOCATIONS_SINCE`].
+    /// Cancels tasks of an array. Since version [`ALLOCATIONS_SINCE_VERSION`].
     CancelTasks {
         request: u64,
         job: u64,
         tasks: Array,
     },
-    /// The command runs in this job, which its next requests may stop or list the nodes of. It has no answer. Since
-    /// version 7.
+    /// Declares that the command runs inside this job, so that its next requests may stop the job or list its nodes. No
+    /// reply. Since version 7.
     InJob {
         job: u64,
         /// The index of the task, in an array.
         task: Option<u32>,
     },
-    /// Changes jobs that wait: all of them, or none. Since version [`ALLOCATIONS_SINCE`].
+    /// Changes pending jobs atomically: all or none. Since version [`ALLOCATIONS_SINCE_VERSION`].
     Change {
         request: u64,
         jobs: Vec<u64>,
         change: Box<Change>,
     },
-    /// Sends a signal to all ranks of a job, or to one subtask's. It does not count as a stop by dc: how the
-    /// ranks end is judged as if they had not been signalled.
+    /// Sends a signal to all ranks of a job, or to one subtask's. This is not a stop by dc: the ranks' exits are judged
+    /// as if they had not been signalled.
     Signal {
         request: u64,
         job: WhichJob,
@@ -187,7 +185,7 @@ pub enum FromClient {
         job: JobUuid,
         subtasks: Vec<SubtaskId>,
     },
-    /// The merge has failed, and refuses these results: a resume is to compute them again. Since version 6.
+    /// The merge failed and rejected these results: a resume must compute them again. Since version 6.
     ResultsRefused {
         job: JobUuid,
         subtasks: Vec<SubtaskId>,
@@ -196,12 +194,12 @@ pub enum FromClient {
         request: u64,
     },
     /// Lists the nodes of an allocation, with the cores that it holds there. Since version
-    /// [`ALLOCATIONS_SINCE`].
+    /// [`ALLOCATIONS_SINCE_VERSION`].
     ListHeld {
         request: u64,
         allocation: u64,
     },
-    /// Since version [`ALLOCATIONS_SINCE`].
+    /// Queries queues, jobs or the site. Since version [`ALLOCATIONS_SINCE_VERSION`].
     Inquire {
         request: u64,
         inquiry: Inquiry,
@@ -221,7 +219,7 @@ pub enum FromClient {
         /// The most subtasks to list.
         count_max: u32,
     },
-    /// Starts nothing new on these nodes, or uses them again.
+    /// Drains these nodes, so that nothing new starts there, or returns them to service.
     Drain {
         request: u64,
         nodes: Vec<String>,
@@ -242,22 +240,23 @@ pub enum FromClient {
     Reload {
         request: u64,
     },
-    /// Since version 6.
+    /// Lists or controls the fail-over members. Since version 6.
     Failover {
         request: u64,
         order: super::members::Order,
     },
-    /// Queries the books. Since version [`ALLOCATIONS_SINCE`].
+    /// Queries the accounting database. Since version [`ALLOCATIONS_SINCE_VERSION`].
     Books {
         request: u64,
         query: Box<Query>,
     },
-    /// Answered by the text that the table had before, or by next runs. Since version [`ALLOCATIONS_SINCE`].
+    /// A request about cron tables. The reply is the table's previous text, or the next runs. Since version
+    /// [`ALLOCATIONS_SINCE_VERSION`].
     Cron {
         request: u64,
         ask: cron::Ask,
     },
-    /// Flow control: the follower has processed decisions up to this one, so more may be sent.
+    /// Flow control: the subscriber has processed records up to `seq`, so more may be sent.
     Window {
         job: JobUuid,
         seq: u64,
@@ -277,7 +276,7 @@ pub enum ToClient {
     Accepted {
         request: u64,
         id: u64,
-        /// Its name in every file.
+        /// The job's UUID, which identifies it in all files.
         uuid: JobUuid,
     },
     Refused {
@@ -287,27 +286,25 @@ pub enum ToClient {
         /// One line: what failed, where, and what to do.
         text: String,
     },
-    /// The answer to [`FromClient::Attach`]: the job's description and state. The decisions after it follow.
+    /// Reply to [`FromClient::Attach`]: the job's description and state. Later records follow.
     Attached {
         request: u64,
         id: u64,
-        /// What the job requires of the cluster.
         wants: Box<Wants>,
-        /// The job record; empty if the follower has decisions already.
+        /// The job record; empty if the subscriber already has records.
         record: Vec<u8>,
-        /// The last decision included in `state`; if `state` is empty, the last one the follower has.
+        /// The last record included in `state`; if `state` is empty, the last one that the subscriber has.
         seq: u64,
-        /// The job's durable state, as dcsched-core writes it; empty if the decisions that the follower lacks
-        /// are sent one by one.
+        /// The job's durable state, as dcsched-core encodes it; empty if the missing records are sent one by one.
         state: Vec<u8>,
     },
-    /// Decisions of a job, as they were made.
+    /// A job's records, sent as they are made.
     Records {
         job: JobUuid,
-        /// The number of the first one in the job.
+        /// Sequence number of the first record within the job.
         first_seq: u64,
         records: Vec<RecordBytes>,
-        /// Decisions up to this number are on disk.
+        /// Records up to this number are on disk.
         durable_seq: u64,
     },
     /// A starter's report that is not a decision: a whole frame of [`crate::wire::FromStarter`], with its
@@ -317,9 +314,10 @@ pub enum ToClient {
     Merge { job: JobUuid },
     /// The job has ended, and that is on disk.
     Ended { job: JobUuid, status: u8 },
-    /// Nodes: the answer to a request, or (request 0) the nodes that coming decisions of a followed job name.
+    /// A list of nodes: the reply to a request or, with request 0, the nodes that upcoming records of a subscribed job
+    /// refer to.
     Nodes {
-        /// The request; 0: sent unasked.
+        /// The request number; 0 if unsolicited.
         request: u64,
         nodes: Vec<NodeRow>,
     },
@@ -338,34 +336,34 @@ pub enum ToClient {
     /// The answer to [`FromClient::Cancel`], sent once the cancellation is on disk.
     Cancelled {
         request: u64,
-        /// The user as whom the scheduler treats the command.
+        /// The user that the scheduler takes the command to run as.
         uid: u32,
         /// Each job that was named, and its outcome.
         jobs: Vec<(u64, Cancelled)>,
     },
-    /// One page of the books; after a full page the command asks for the next.
+    /// One page of accounting entries; after a full page the command requests the next.
     Entries { request: u64, entries: Vec<Entry> },
-    /// A part of a report; the last part is empty.
+    /// One part of an accounting report; the last part is empty.
     Sums { request: u64, sums: Vec<Sum> },
-    /// A part of the list; the last part is empty.
+    /// One part of the list of next cron runs; the last part is empty.
     NextRuns { request: u64, runs: Vec<NextRun> },
-    /// The answer to [`Inquiry::Standing`].
+    /// Reply to [`SchedulerQuery::QueueStatus`].
     Standing { request: u64, queues: Vec<QueueRow>, shares: Vec<ShareRow> },
-    /// The answer to [`Inquiry::Site`].
+    /// Reply to [`SchedulerQuery::Site`].
     Site { request: u64, site: Box<super::Site> },
-    /// The answer to [`Inquiry::Alarms`].
+    /// Reply to [`SchedulerQuery::Alarms`].
     Alarms { request: u64, alarms: Vec<super::alarms::AlarmRow> },
-    /// The answer to [`Inquiry::Labels`], in its order; empty names for an unknown job.
+    /// Reply to [`SchedulerQuery::Labels`], in the order asked; an unknown job has empty names.
     Labels { request: u64, jobs: Vec<[String; 2]> },
-    /// The answer to [`Inquiry::Details`]. `next`: the first job of the next page; 0: there is none.
+    /// Reply to [`SchedulerQuery::Details`]. `next` is the first job of the next page, or 0 on the last page.
     Details { request: u64, jobs: Vec<super::detail::Detail>, next: u64 },
-    /// The answer to [`Inquiry::Setup`].
+    /// Reply to [`SchedulerQuery::ClusterInfo`].
     Setup { request: u64, setup: super::detail::Setup },
-    /// The answer to [`super::members::Order::List`].
+    /// Reply to `FailoverRequest::List`.
     Members { request: u64, members: Vec<super::members::Member> },
-    /// The answer to [`Inquiry::Cores`].
+    /// Reply to [`SchedulerQuery::Cores`].
     Cores { request: u64, cores: super::cores::NodeCores },
-    /// Progress reported by ranks, only for ranks with news.
+    /// Progress of the ranks that have reported something new.
     Progress { job: JobUuid, said: Vec<RankProgress> },
     /// The request was carried out; `text` is for the user.
     Text { request: u64, text: String },

@@ -9,12 +9,12 @@ const FEATURE_BYTES_MAX: usize = 64;
 const DEPTH_MAX: usize = 8;
 const FORM: &str = "wanted features joined by & or |, such as a&b, (a|b)&c or [a|b]";
 
-/// The empty constraint is met by every node.
+/// A parsed `--constraint` expression. Every node meets the empty constraint.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Constraint {
     text: String,
     chain: Chain,
-    /// The number of terms in brackets; 0: it has none.
+    /// The number of alternatives in brackets; 0 if there are no brackets.
     choices: usize,
 }
 
@@ -50,7 +50,7 @@ impl Constraint {
         (1..=FEATURE_BYTES_MAX).contains(&name.len()) && name.chars().all(is_of_feature)
     }
 
-    /// An error is one line.
+    /// Parses a constraint. The error is a one-line message.
     pub fn parse(text: &str) -> Result<Self, &'static str> {
         if text.is_empty() {
             return Ok(Self::NONE);
@@ -74,18 +74,18 @@ impl Constraint {
         self.chain.is_empty()
     }
 
-    /// The features that it names.
+    /// The features that the constraint mentions.
     pub fn features(&self) -> impl Iterator<Item = &str> {
         self.text.split(|c| !is_of_feature(c)).filter(|name| !name.is_empty())
     }
 
-    /// The number of ways to meet it, of which all nodes of a job must share one: the terms of `[a|b]`, else 1.
+    /// The number of alternatives, one of which all nodes of a job must share: the terms of `[a|b]`, else 1.
     #[must_use]
     pub fn choices(&self) -> usize {
         self.choices.max(1)
     }
 
-    /// Whether a node with these features meets it in this way.
+    /// Whether a node with these features meets alternative `choice`.
     #[must_use]
     pub fn is_met(&self, choice: usize, features: &[String]) -> bool {
         is_met(&self.chain, choice, features)

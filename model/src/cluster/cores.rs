@@ -14,7 +14,7 @@ pub struct NodeCores {
 pub struct Occupant {
     pub job: u64,
     pub subtask: SubtaskId,
-    /// Empty if it is not bound.
+    /// The attempt's CPUs; empty if unbound.
     pub cpus: CpuSet,
 }
 

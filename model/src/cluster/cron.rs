@@ -21,11 +21,11 @@ pub enum Overlap {
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Entry {
-    /// Its line in the table's text, from 1.
+    /// 1-based line of the entry in the table's text.
     pub line: u32,
     /// Five fields, or a word such as `@daily`.
     pub schedule: String,
-    /// The IANA name of its time zone; empty: the scheduler's.
+    /// IANA name of the entry's time zone; empty: the scheduler's.
     pub zone: String,
     /// Identifies the entry across edits of the table.
     pub command: String,
@@ -39,7 +39,7 @@ pub struct Entry {
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Table {
-    /// As the user wrote it; empty: there is no table.
+    /// The table as the user wrote it; empty if there is no table.
     pub text: String,
     pub entries: Vec<Entry>,
 }

@@ -1,35 +1,32 @@
-//! Messages between a command or node and a node's dcd, for data that is no stream: results that a command
-//! fetches, copies of checkpoints and results that nodes keep for each other, files that are passed on to all nodes,
-//! and visits to a running job: its ranks' stacks, or a command beside them.
+//! Bulk data messages between a command or node and a node's dcd: fetching results, copying checkpoints and results to
+//! a partner, broadcasting files, and exec sessions in a running job (stack traces, or a command beside the ranks).
 //!
-//! Long data comes in pieces ([`FromData::Piece`], [`ToData::Piece`]), one after another without a gap; the
-//! receiver checks them against the length and checksum announced before. Pieces are not acknowledged: TCP's
-//! flow control slows the sender down.
+//! Long data is sent in contiguous chunks ([`DataRequest::Chunk`], [`DataReply::Chunk`]). The receiver checks them
+//! against the announced length and checksum. Chunks are not acknowledged: TCP's flow control slows the sender down.
 //!
-//! Kinds 0xa0–0xaf come from the connecting side, 0xb0–0xbf from the node that accepted. No message names a
-//! path: jobs, subtasks, attempts and steps are numbers, files to be passed on are named by their content.
+//! Kinds 0xa0–0xaf come from the connecting side, 0xb0–0xbf from the accepting node. No message contains a path: jobs,
+//! subtasks, attempts and steps are numbers, and broadcast files are identified by their hash.
 
 use super::Kind;
 use crate::{Attempt, JobUuid, Rank, Restart, ResultMeta, SubtaskId};
 
-/// The most bytes of a piece.
 pub const PIECE_BYTES_MAX: usize = 256 << 10;
 /// The most results in one request.
 pub const RESULTS_MAX: usize = 4096;
 /// The most checkpoints in one request or list.
 pub const COPIES_MAX: usize = 4096;
-/// The most nodes that a file is passed on to.
+/// Maximum number of nodes that a file is forwarded to.
 pub const BELOW_MAX: usize = 65_536;
 /// The most frames of a backtrace, and the longest text of one, in bytes.
 pub const FRAMES_MAX: usize = 256;
 pub const FRAME_BYTES_MAX: usize = 500;
-/// The longest body of [`FromData::Run`], in bytes.
+/// The longest body of [`DataRequest::Run`], in bytes.
 pub const RUN_BYTES_MAX: usize = 128 << 10;
 
-/// The beginning of a node's notice that it makes no copies for a job.
+/// Prefix of a node's notice that it makes no copies for a job.
 pub const NOT_COPIED: &str = "checkpoints and results are not copied to another node";
 
-/// What the connecting side may send.
+/// The data message kinds that the connecting side may send.
 pub const FROM_DATA: &[Kind] = &[
     (0xa0, "fetch results", 32 + RESULTS_MAX * 28),
     (0xa1, "put copy", 256),
@@ -49,7 +46,7 @@ pub const FROM_DATA: &[Kind] = &[
     (0xaf, "put result", 128),
 ];
 
-/// What the accepting node may send.
+/// The data message kinds that the accepting node may send.
 pub const TO_DATA: &[Kind] = &[
     (0xb0, "result", PIECE_BYTES_MAX + 64),
     (0xb1, "piece", PIECE_BYTES_MAX + 4),
@@ -69,7 +66,7 @@ pub const TO_DATA: &[Kind] = &[
 pub struct WantedResult {
     pub subtask: SubtaskId,
     pub attempt: Attempt,
-    /// Offset in its payload to start at, in bytes; the part before it was received on another connection.
+    /// Payload offset to start at, in bytes; the part before it was received on another connection.
     pub at: u64,
     /// The result's description from the journal.
     pub meta: ResultMeta,
@@ -79,9 +76,9 @@ pub struct WantedResult {
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct NodeAddress {
     pub name: String,
-    /// Address of its peer port: host:port; empty when it has none.
+    /// The node's peer port as host:port; empty if it has none.
     pub address: String,
-    /// Its key's fingerprint, as text; empty when it has no key.
+    /// Fingerprint of the node's key, as text; empty if it has no key.
     pub fingerprint: String,
 }
 
@@ -94,7 +91,7 @@ pub struct Backtrace {
     pub program: String,
     /// Whether this is the process's first thread.
     pub is_main: bool,
-    /// The innermost first, without addresses; at most [`FRAMES_MAX`].
+    /// Stack frames, innermost first, without addresses; at most [`BACKTRACE_FRAMES_MAX`].
     pub frames: Vec<String>,
     /// Why there are no frames.
     pub error: String,
@@ -103,26 +100,26 @@ pub struct Backtrace {
 /// Messages from the connecting side to a node's dcd.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum FromData {
-    /// Requests results, sent one after another, with [`ToData::Done`] after the last. More may be requested
+    /// Requests results, which are sent one after another and followed by [`DataReply::Done`]. More may be requested
     /// before that.
     FetchResults {
         job: JobUuid,
         /// At most [`RESULTS_MAX`].
         wanted: Vec<WantedResult>,
     },
-    /// Asks the node to keep a copy of a checkpoint: [`ToData::Length`] tells whether its pieces are wanted,
-    /// [`ToData::Done`] that it is on disk.
+    /// Asks the node to store a copy of a checkpoint. [`DataReply::Length`] says whether to send its chunks,
+    /// [`DataReply::Done`] that it is on disk.
     PutCopy {
         job: JobUuid,
         subtask: SubtaskId,
         restart: Restart,
         /// Length of the whole file, in bytes.
         bytes: u64,
-        /// The sending node: when it is lost, the copy is passed on. This field and the next two are of version 7.
+        /// The sending node; if it is lost, the copy is forwarded. This field and the next two exist since version 7.
         from: String,
-        /// The subtask's checkpoints that stay when newer ones come, at most two; empty: the same as before.
+        /// The subtask's checkpoints to retain when newer ones arrive, at most two; empty: unchanged.
         held: Vec<Restart>,
-        /// This is a copy of a copy: `held` adds to those of before, which may be newer.
+        /// This is a copy of a copy: `retained` adds to the earlier list, which may be newer.
         is_passed_on: bool,
     },
     /// The next bytes of the announced data.
@@ -139,16 +136,16 @@ pub enum FromData {
         subtask: SubtaskId,
         restart: Restart,
     },
-    /// Asks the node to keep a file and pass it on to other nodes. Its pieces follow once [`ToData::Length`]
-    /// has said that they are wanted.
+    /// Asks the node to store a file and forward it to other nodes. The chunks follow once [`DataReply::Length`] has
+    /// asked for them.
     PushFile {
-        /// SHA-256 of its content.
+        /// SHA-256 of the file's content.
         hash: [u8; 32],
-        /// Its length, in bytes.
+        /// The file's length, in bytes.
         bytes: u64,
-        /// The file's owner. Believed only from a node; for a command, the authenticated user counts.
+        /// The file's owner. Trusted only from a node; for a command, the authenticated user counts.
         uid: u32,
-        /// The nodes to pass it on to; at most [`BELOW_MAX`].
+        /// The nodes to forward the file to; at most [`FORWARD_NODES_MAX`].
         below: Vec<NodeAddress>,
     },
     /// Requests the file with this content.
@@ -161,42 +158,42 @@ pub enum FromData {
     Forget {
         job: JobUuid,
     },
-    /// To a starter: a file to be placed beside the job's kernel. Its pieces follow; [`ToData::Done`] answers
-    /// when it is there.
+    /// To a starter: a file to place beside the job's kernel. The chunks follow; the reply is [`DataReply::Done`] once
+    /// it is in place.
     PutFile {
-        /// Its name, which [`super::files::is_name`] takes.
+        /// The file's name, valid by [`super::files::is_valid_file_name`].
         name: String,
-        /// Its length, in bytes.
+        /// The file's length, in bytes.
         bytes: u64,
     },
-    /// To a starter: report each subtask's newest checkpoint by [`ToData::Copies`], at once and whenever
-    /// there is a newer one.
+    /// To a starter: report each subtask's newest checkpoint by [`DataReply::Copies`], at once and whenever there is a
+    /// newer one.
     WatchCopies {
         job: JobUuid,
     },
-    /// Requests a [`ToData::Backtrace`] of each thread of the job's ranks on this node, then [`ToData::Done`].
-    /// This message and those below are of version 6.
+    /// Requests a [`DataReply::Backtrace`] of each thread of the job's ranks on this node, then [`DataReply::Done`].
+    /// This message and those below exist since version 6.
     Stacks {
         job: JobUuid,
     },
-    /// Runs a command beside the job's ranks until [`ToData::Exited`]. Its standard input follows in pieces, of
-    /// which an empty one is the last. Each side sends one piece of a stream, and waits until that is written.
+    /// Runs a command beside the job's ranks until [`DataReply::Exited`]. Its standard input follows in chunks, ended
+    /// by an empty one. Each side sends one chunk of a stream and waits until it is written.
     Run {
         job: JobUuid,
         argv: Vec<Vec<u8>>,
     },
-    /// For the command's process group.
+    /// Sends a signal to the command's process group.
     Signal(u8),
-    /// The last piece of the command's output or errors is written.
+    /// The last chunk of the command's stdout or stderr has been written.
     Written,
-    /// Starts the dealer of a job with `--items`. From here on pieces and `Written` carry a stream of bytes in each
-    /// direction (`link/data/src/duplex.rs`); the node sends first.
+    /// Starts the node dispatcher of a job with `--items`. From here on, chunks and `Written` carry a byte stream in
+    /// each direction (dc-link's `duplex.rs`); the node sends first.
     Items {
         job: JobUuid,
         is_framed: bool,
         deaths_max: u32,
     },
-    /// Asks the node to keep a copy of a result's file; answered like [`FromData::PutCopy`]. Of version 7.
+    /// Asks the node to store a copy of a result file; answered like [`DataRequest::PutCopy`]. Since version 7.
     PutResult {
         job: JobUuid,
         subtask: SubtaskId,
@@ -205,7 +202,7 @@ pub enum FromData {
         uid: Option<u32>,
         /// Length of the whole file, in bytes.
         bytes: u64,
-        /// The sending node's name: when it is lost, the copy is passed on.
+        /// The sending node's name; if that node is lost, the copy is forwarded.
         from: String,
     },
 }
@@ -213,7 +210,7 @@ pub enum FromData {
 /// Messages from a node's dcd to the connecting side.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ToData {
-    /// A result, with the first piece of it; the rest follows in pieces.
+    /// A result's header and first chunk; the remaining chunks follow.
     Result {
         /// Index in the request's list, from 0.
         index: u32,
@@ -240,17 +237,17 @@ pub enum ToData {
     /// Length of a file whose bytes follow or (when it is offered) are wanted. `None`: an offered file is
     /// here already, a requested one does not exist.
     Length(Option<u64>),
-    /// The file is here, and on all nodes it was to be passed on to, except these.
+    /// The file has reached this node and all target nodes except those in `failed`.
     PassedOn {
-        /// Their names, and why each lacks the file.
+        /// Names of the nodes that lack the file, each with the reason.
         failed: Vec<(String, String)>,
     },
-    /// The request failed, and why. The connection can be used again.
+    /// The request failed for this reason. The connection remains usable.
     No(String),
     Backtrace(Backtrace),
-    /// A piece of the command's standard error; its standard output comes as [`ToData::Piece`].
+    /// A chunk of the command's standard error; its standard output comes as [`DataReply::Chunk`].
     Errors(Vec<u8>),
-    /// The last piece of the command's input is written.
+    /// The last chunk of the command's input has been written.
     Written,
     /// The command's status, as a shell shows it.
     Exited(u8),

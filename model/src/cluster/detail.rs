@@ -11,14 +11,14 @@ pub const NEVER_SATISFIED: &str = "DependencyNeverSatisfied";
 /// Selects jobs. An empty list accepts every value.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Selection {
-    /// These jobs, and with `steps` the jobs in their allocations.
+    /// Selects these jobs and, with `include_steps`, the jobs in their allocations.
     pub ids: Vec<u64>,
     pub uids: Vec<u32>,
     pub names: Vec<String>,
     pub ended: bool,
     /// Whether jobs in another job's allocation are included.
     pub steps: bool,
-    /// Whether [`Detail::files`] is wanted: the scheduler decodes each job's record for it.
+    /// Whether to fill [`JobDetail::files`], for which the scheduler decodes each job's record.
     pub files: bool,
     /// The lowest job number.
     pub from: u64,
@@ -29,10 +29,10 @@ pub struct Detail {
     pub id: u64,
     pub uid: u32,
     pub name: String,
-    /// Without inputs and state.
+    /// The job's resource request, without inputs and state.
     pub wants: Box<Wants>,
     pub is_array: bool,
-    /// Of an array, the most tasks at a time.
+    /// For an array, the maximum number of tasks at a time.
     pub ranks: u32,
     /// Counted resources of a script on each node, or of a rank.
     pub resources: crate::Counts,
@@ -40,23 +40,23 @@ pub struct Detail {
     /// Dates are in ms since 1970; 0: none.
     pub submitted_ms: u64,
     pub begin_ms: u64,
-    /// Of an array, that of each task; 0: none.
+    /// The time limit, for an array that of each task; 0: none.
     pub limit_ms: u64,
-    /// Only for those who may attach to the job.
+    /// Filled only for users who may attach to the job.
     pub files: Option<Box<Files>>,
-    /// One for a job. An array has one for each running task and one for all waiting tasks; its ended tasks are in
-    /// the books.
+    /// One entry for a plain job. An array has one for each running task and one for all pending tasks; its ended tasks
+    /// are in the accounting database.
     pub runs: Vec<Run>,
 }
 
-/// Values of the job record.
+/// Details taken from the job record.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Files {
     pub program: String,
     pub cwd: String,
-    /// Its SLURM_NTASKS and SLURM_CPUS_PER_TASK, each 0 if unset; `None` once it has ended.
+    /// The job's SLURM_NTASKS and SLURM_CPUS_PER_TASK, each 0 if unset; `None` once the job has ended.
     pub tasks: Option<(u32, u32)>,
-    /// Patterns; empty: the stream goes to no file.
+    /// File name patterns of the streams; empty if a stream has no file.
     pub stdin: String,
     pub stdout: String,
     pub stderr: String,
@@ -68,13 +68,13 @@ pub struct Run {
     pub tasks: Option<Array>,
     /// As in [`super::JobRow`], or `suspended`.
     pub state: String,
-    /// Why it waits, or has never run, in Slurm's word; else empty.
+    /// Slurm's reason code for a job that is pending or never ran; otherwise empty.
     pub cause: String,
     pub status: u8,
-    /// The signal that has killed it, or 0.
+    /// The signal that killed the job, or 0.
     pub signal: u8,
     pub nodes: Vec<String>,
-    /// Cores that it has; else the fewest that it can start with.
+    /// The cores that the job holds, or else the fewest that it can start with.
     pub cores: u32,
     pub started_ms: u64,
     pub ended_ms: u64,
@@ -93,7 +93,7 @@ pub struct Setup {
     pub tasks_max: u64,
     /// The accounts of the user in question, the default first.
     pub accounts: Vec<String>,
-    /// That user's default queue; `None`: the user has no queue.
+    /// The user's default queue; `None` if the user has no queue.
     pub queue: Option<String>,
     /// The scheduler's date, in ms since 1970; 0 before version 7.
     pub now_ms: u64,

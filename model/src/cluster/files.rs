@@ -6,7 +6,7 @@
 
 use std::fmt::Write;
 
-/// The name of the file that is the job's domain, if that came from a pipe. No file of the user's has it.
+/// File name for a job's domain that came from a pipe. No user file has this name.
 pub const DOMAIN_NAME: &str = ".dc-domain";
 /// The most files of a job.
 pub const FILES_MAX: usize = 1024;
@@ -14,11 +14,11 @@ pub const FILES_MAX: usize = 1024;
 /// A file that a job's nodes need.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct JobFile {
-    /// SHA-256 of its content.
+    /// SHA-256 of the file's content.
     pub hash: [u8; 32],
-    /// Whether it is the job's kernel.
+    /// Whether the file is the job's kernel.
     pub is_kernel: bool,
-    /// Its name in the directory.
+    /// The file's name, without a directory.
     pub name: String,
 }
 

@@ -1,4 +1,4 @@
-//! Golden bytes of messages whose fields all differ, so that two of them cannot change places unseen.
+//! Golden bytes of messages whose fields all differ, so that swapping two fields is detected.
 
 use super::books::{Entry, Row, Sum};
 use super::cron::{self, Ask, NextRun, Overlap};
@@ -25,7 +25,7 @@ fn counts(text: &str) -> Counts {
     Counts::parse(text).unwrap()
 }
 
-/// Each ends with another of the fields that were appended.
+/// Resource requests that each end with a different appended field.
 fn wants() -> Vec<Wants> {
     let nodes = NodeWants { nodes_min: 1, ..NodeWants::default() };
     let holds = AllocationWants { nodes, cores: 2, resources: counts("gpu:a100:2"), time_limit_ns: None };

@@ -1,4 +1,4 @@
-//! The bytes of the messages of a cluster. Types that are also stored have another layout in [`crate::stored`].
+//! The wire encoding of cluster messages. Types that are also stored have a separate layout in [`crate::stored`].
 
 use super::books::{self, Query, Row};
 use super::client::{ENROL, LIST_NODES, RecordBytes, WhichJob};
@@ -47,7 +47,7 @@ macro_rules! messages {
                 Wire::to_payload(self).1
             }
 
-            /// Fields that a later version has appended are ignored.
+            /// Decodes a message body, ignoring fields that a later version has appended.
             pub fn decode(kind: u8, body: &[u8]) -> Result<Self, DecodeError> {
                 Wire::get_fields(kind, &mut Reader::new(body))
             }
@@ -273,7 +273,7 @@ layout!(Wire: Cancelled, 2,
     _ => return Err(DecodeError::Unknown("answer to a cancel")),
 }));
 
-/// A list of [`Row`]s at the end of a body; behind it their added fields, if any row has some.
+/// Layout of a list of [`AccountingRow`]s at the end of a body. The added fields follow the list if any row has some.
 struct Rows;
 layout!([R: Row] Rows: Vec<R>, 4,
 |rows, w| {
@@ -382,7 +382,7 @@ layout!(FileName: String, 4, |name, w| Wire::put(name, w), |r| {
     Some(Text::<255>::get(r)?).filter(|name| files::is_name(name)).ok_or(DecodeError::Impossible("name of a file"))
 });
 
-/// A list of nodes, then a list of as many reasons.
+/// Layout of (node, reason) pairs: all nodes, then all reasons.
 struct Failures;
 layout!(Failures: Vec<(String, String)>, 8,
 |failed, w| Wire::put(&failed.iter().cloned().unzip::<_, _, Vec<_>, Vec<_>>(), w),

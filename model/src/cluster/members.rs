@@ -4,11 +4,11 @@
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Order {
     List,
-    /// Give the leadership to this member; without a name, to the best one. The answer is its name.
+    /// Hands leadership to the named member or, without a name, to the best one. The reply is the new leader's name.
     HandOver {
         to: String,
     },
-    /// Answered when the files of peers and tokens, as they are, would survive a fail-over.
+    /// Replied to once the current peers and tokens files would survive a fail-over.
     ShareKeys,
 }
 
@@ -16,29 +16,29 @@ pub enum Order {
 pub struct Member {
     pub name: String,
     pub is_leader: bool,
-    /// It has not reported for a takeover time.
+    /// The member has not reported for the takeover time.
     pub is_lost: bool,
-    /// The last record on its disk.
+    /// The last record on the member's disk.
     pub record: u64,
-    /// The records that it lacks.
+    /// Number of records that the member lacks.
     pub behind: u64,
-    /// The age of its state.
+    /// Age of the member's state.
     pub lag_ms: u64,
     pub version: String,
-    /// Its dc.toml or time zone differs from the leader's.
+    /// The member's dc.toml or time zone differs from the leader's.
     pub has_other_settings: bool,
     pub host: HostFacts,
 }
 
-/// What a scheduler knows of its own host. 0 stands for unknown, or never.
+/// A scheduler's view of its own host. 0 means unknown, or never.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct HostFacts {
-    /// How full the disks of the state directory and of the books are.
+    /// Disk usage of the state directory and of the accounting database, in percent.
     pub state_percent: u8,
     pub books_percent: u8,
-    /// The start of the last good backup there, in seconds since 1970.
+    /// Start of the host's last successful backup, in seconds since 1970.
     pub backup_s: u64,
-    /// How far a standby's time of day is ahead of the cluster's, if it is wrong. Only the leader is told.
+    /// How far a standby's wall clock is ahead of the cluster's, if it is wrong. Sent only to the leader.
     pub clock_ahead_s: i64,
 }
 

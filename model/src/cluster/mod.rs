@@ -2,9 +2,9 @@
 //! ([`client`]). Data between nodes and commands bypasses dcsched and goes to dcd directly ([`peer`]).
 //!
 //! A message is a kind (u8) and a body, little-endian, in a dc-link frame. The tables [`node::FROM_NODE`],
-//! [`node::TO_NODE`], [`client::FROM_CLIENT`], [`client::TO_CLIENT`], [`peer::FROM_PEER`] and
-//! [`peer::TO_PEER`] list the kinds each side may send, with their longest bodies. Both sides send
-//! [`crate::VERSIONS`] in dc-link's greeting. `layouts.rs` has the bytes of all bodies.
+//! [`node::TO_NODE`], [`client::FROM_CLIENT`], [`client::TO_CLIENT`], [`peer::FROM_PEER`] and [`peer::TO_PEER`] list
+//! the kinds each side may send, with their longest bodies. Both sides send [`crate::PROTOCOL_VERSIONS`] in dc-link's
+//! greeting. `layouts.rs` defines the encoding of all bodies.
 
 pub mod alarms;
 pub mod books;
@@ -78,5 +78,6 @@ mod filled_tests;
 #[cfg(test)]
 mod tests;
 
-/// Set for daemons that another batch system may suspend, all nodes together: leases outlast that.
+/// Variable set for daemons that another batch system may suspend on all nodes at once; their leases outlast the
+/// suspension.
 pub const SUSPENDABLE_VARIABLE: &str = "DC_SUSPENDABLE";

@@ -1,6 +1,6 @@
-//! Messages between dcd and dcsched. dcd connects, describes its node ([`FromNode::Register`]) and the jobs
-//! it runs ([`FromNode::Running`] for each job, then [`FromNode::Settled`]); after that, frames of the
-//! starters pass both ways unchanged.
+//! Messages between dcd and dcsched. dcd connects, describes its node ([`FromNode::Register`]) and the jobs it runs
+//! ([`FromNode::Running`] for each job, then [`FromNode::InventoryComplete`]); after that, frames of the starters pass
+//! both ways unchanged.
 //!
 //! Leases: dcd numbers its heartbeats and remembers when it sent each, by CLOCK_BOOTTIME. [`ToNode::Lease`]
 //! names the heartbeat it answers, and the lease counts from the sending of that heartbeat.
@@ -26,7 +26,7 @@ pub const FROM_NODE: &[Kind] = &[
     (0x1c, "unfit", 8 << 10),
 ];
 
-/// What dcsched may send to dcd.
+/// The message kinds that dcsched may send to dcd.
 pub const TO_NODE: &[Kind] = &[
     (0x20, "welcome", 64),
     (0x21, "lease", 64),
@@ -41,7 +41,7 @@ pub const TO_NODE: &[Kind] = &[
     (0x2a, "fetch", 64),
 ];
 
-/// One run of dcd on one boot of a host. Nothing that was told to an earlier incarnation holds for this one.
+/// One run of dcd on one boot of a host. Nothing that was sent to an earlier incarnation applies to this one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct Incarnation {
     pub boot: [u8; 16],
@@ -75,14 +75,14 @@ pub struct LimitModes {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Register {
-    /// Its name in the cluster.
+    /// The node's name in the cluster.
     pub name: String,
     pub incarnation: Incarnation,
-    /// How long ago the boot began, in ns.
+    /// Time since boot, in ns.
     pub up_ns: u64,
     /// The newest scheduler epoch this dcd has seen; it must not obey a scheduler with a lower one.
     pub epoch_seen: u32,
-    /// Address of its peer port: host:port; empty when it has none.
+    /// The node's peer port as host:port; empty if it has none.
     pub address: String,
     /// Allowed cores, caches, NUMA domains with their memory, and the host's name.
     pub topology: Topology,
@@ -98,29 +98,29 @@ pub struct Register {
     pub memory_max_bytes: u64,
     pub devices: Vec<Device>,
     pub kill: KillMode,
-    /// What it enforces.
+    /// The limits that the node enforces.
     pub limits: LimitModes,
     /// Load average over a minute, in hundredths.
     pub load_centi: u32,
     pub version: String,
-    /// Digest of the keys it last received ([`ToNode::Keys`]); zeros: none since its start.
+    /// Digest of the keys that the node last received ([`ToNode::Keys`]); zeros if none since dcd started.
     pub keys: [u8; 32],
     /// The latest [`ToNode::Position`].
     pub position: Option<Position>,
 }
 
-/// An attempt on a node.
+/// An attempt that a node reports at registration.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Held {
     pub subtask: SubtaskId,
     pub attempt: Attempt,
     pub rank: Rank,
-    /// Its CPUs; empty: not bound.
+    /// The attempt's CPUs; empty if unbound.
     pub cpus: CpuSet,
     pub devices: Vec<Device>,
-    /// Whether it has ended; its report follows.
+    /// Whether the attempt has ended; its report follows.
     pub ended: bool,
-    /// The checkpoint it resumed from, once it was started.
+    /// The checkpoint that the attempt resumed from, once it has started.
     pub from: Option<Restart>,
 }
 
@@ -136,18 +136,18 @@ pub enum FromNode {
     },
     Settled,
     Heartbeat {
-        /// From 1, rising.
+        /// Sequence number of the heartbeat, from 1.
         number: u64,
         /// Load average over a minute, in hundredths.
         load_centi: u32,
         ranks: u32,
-        /// Subtasks done since dcd began.
+        /// Subtasks done since dcd started.
         done: u64,
         /// Free memory, in bytes.
         memory_free_bytes: u64,
         /// How full the disk of the jobs' directories is; 0: unknown.
         spool_percent: u8,
-        /// Its CLOCK_BOOTTIME, and its time of day since 1970; 0 before version 7.
+        /// The node's CLOCK_BOOTTIME, and its wall clock since 1970; 0 before version 7.
         up_ns: u64,
         unix_ms: u64,
     },
@@ -165,7 +165,7 @@ pub enum FromNode {
         job: JobUuid,
         /// Whether [`ToNode::Close`] asked for it.
         asked: bool,
-        /// Its directory has never had a starter: dcd died while it opened the job. Since version 7.
+        /// The job's directory never had a starter: dcd died while opening the job. Since version 7.
         is_unused: bool,
     },
     /// The node could not open the job.
@@ -184,7 +184,7 @@ pub enum FromNode {
         job: JobUuid,
         /// At most [`PROGRESS_RANKS_MAX`].
         said: Vec<RankProgress>,
-        /// A rank asks whether checkpoints are due, so it would save on request.
+        /// A rank polls whether a checkpoint is due, so it would save on request.
         is_asking: bool,
     },
 }
@@ -203,7 +203,7 @@ pub enum ToNode {
     Lease { number: u64 },
     /// Follows [`ToNode::Welcome`]. Since version 6.
     Terms(LeaseTerms),
-    /// To be stored for the next [`Register`]. Since version 6.
+    /// The journal position to store for the next [`NodeRegisterMessage`]. Since version 6.
     Position(Position),
     /// The job was preempted: its next launches need the checkpoints that other nodes have. Since version 6.
     Fetch { job: JobUuid },
@@ -230,7 +230,7 @@ pub enum ToNode {
     },
     /// All nodes of the cluster, including this one: sent after [`ToNode::Welcome`], and when they change.
     Peers {
-        /// In the order of their names.
+        /// Sorted by name.
         nodes: Vec<NodeAddress>,
     },
     /// The keys accepted at the node's peer port, in place of its own peers file. Sent after

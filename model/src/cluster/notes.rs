@@ -1,9 +1,9 @@
-//! What a job carries for people and other programs: labels, and the mail that it wants. None of it affects scheduling.
+//! A job's annotations for people and other programs: labels and mail settings. None of them affects scheduling.
 
 use crate::codec::{DecodeError, Text};
 use crate::layout;
 
-/// The longest text of [`Notes`], in bytes.
+/// The longest text of [`JobAnnotations`], in bytes.
 pub const NOTE_BYTES_MAX: usize = 4096;
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -12,12 +12,12 @@ pub struct Notes {
     pub wckey: String,
     /// The absolute path of the script at its submission; empty if it had no file.
     pub command: String,
-    /// Addresses with commas between; empty: the job's user.
+    /// Comma-separated addresses; empty: the job's user.
     pub mail_user: String,
     pub mail_on: MailOn,
 }
 
-/// The layout of a text of [`Notes`].
+/// The layout of a text of [`JobAnnotations`].
 pub(crate) type Note = Text<NOTE_BYTES_MAX>;
 
 /// A set of events that cause a mail (`--mail-type`).
@@ -32,7 +32,7 @@ impl MailOn {
     pub const REQUEUE: Self = Self(8);
     pub const INVALID_DEPEND: Self = Self(16);
     pub const TIME_LIMIT: Self = Self(32);
-    /// No event: the others apply to each task of an array.
+    /// Not an event: makes the other events apply to each task of an array.
     pub const ARRAY_TASKS: Self = Self(64);
     /// Percentages of the time limit.
     pub const AT_PERCENT: [(u64, Self); 3] = [(50, Self(128)), (80, Self(256)), (90, Self(512))];
@@ -54,7 +54,7 @@ impl MailOn {
         ("STAGE_OUT", Self::NONE),
     ];
 
-    /// Reads words with commas between. Like Slurm it skips unknown ones if any is known, and stops at NONE.
+    /// Parses comma-separated event names. Like Slurm, skips unknown names if any is known, and stops at NONE.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let mut all = None;
@@ -81,13 +81,12 @@ impl std::fmt::Display for MailOn {
     }
 }
 
-/// The layout of [`MailOn`].
 pub(crate) struct MailBits;
 layout!(MailBits: MailOn, 2, |on, w| w.u16(on.0), |r| {
     Some(r.u16()?).filter(|bits| *bits < 1024).map(MailOn).ok_or(DecodeError::Unknown("event of a mail"))
 });
 
-/// Whether a mail command takes this for an address. It would take other texts for options, files or commands.
+/// Whether a mail command would treat `text` as an address rather than as an option, a file or a command.
 #[must_use]
 pub fn is_mail_address(text: &str) -> bool {
     text.starts_with(|c: char| c.is_ascii_alphanumeric())

@@ -1,13 +1,13 @@
 //! Messages between a command and a node's dcd, bypassing dcsched, for streams: the output of a job's ranks
 //! on that node, and their standard input.
 //!
-//! Output comes in the starter's frames, each with its end offset. The command acknowledges what it has
-//! received ([`FromPeer::Taken`]), and the starter discards only that, so neither a lost connection nor a
-//! killed dcd loses or duplicates a byte: a command that attaches again states the offset up to which it has
-//! everything. A replaced starter begins anew.
+//! Output comes in the starter's frames, each with its end offset. The command acknowledges what it has received
+//! ([`FromPeer::AckOutput`]), and the starter discards only that. So neither a lost connection nor a killed dcd loses
+//! or duplicates a byte: a command that attaches again states the offset up to which it has everything. A replaced
+//! starter starts its offsets anew.
 //!
-//! Kinds 0x80–0x8f come from the connecting side, 0x90–0x9f from the node that accepted; others up to 0xbf
-//! are for data that is no stream.
+//! Kinds 0x80–0x8f come from the connecting side, 0x90–0x9f from the accepting node; the others up to 0xbf are for bulk
+//! data.
 
 use super::Kind;
 use crate::wire::{FromStarter, INPUT_BYTES_MAX, LINE_BYTES_MAX, Output, OutputAt, ToStarter};
@@ -19,7 +19,7 @@ const FRAME_EXTRA_BYTES: usize = 64;
 /// The most streams in one [`ToPeer::Fetched`].
 pub const FETCHED_MAX: usize = 4096;
 
-/// What the connecting side may send.
+/// The stream message kinds that the connecting side may send.
 pub const FROM_PEER: &[Kind] = &[
     (0x80, "attach", 64),
     (0x81, "taken", 64),
@@ -28,7 +28,7 @@ pub const FROM_PEER: &[Kind] = &[
     (0x8f, "alive", 0),
 ];
 
-/// What the accepting node may send.
+/// The stream message kinds that the accepting node may send.
 pub const TO_PEER: &[Kind] = &[
     (0x90, "from", 64),
     (0x91, "output", 2 * LINE_BYTES_MAX + FRAME_EXTRA_BYTES),
@@ -43,9 +43,8 @@ pub const TO_PEER: &[Kind] = &[
 /// Messages from the connecting side to a node's dcd.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum FromPeer {
-    /// The first message: asks for the streams of a job on this node. If the job is not there yet, the node
-    /// waits for it. A command already attached to the job there is suspended until this one is gone
-    /// ([`ToPeer::Elsewhere`]).
+    /// The first message: asks for the streams of a job on this node. If the job is not there yet, the node waits for
+    /// it. A command already attached to the job there is suspended until this one is gone ([`ToPeer::Superseded`]).
     Attach {
         job: JobUuid,
         /// The offset up to which the command has everything; `None`: it wants all output that is kept.
@@ -57,7 +56,7 @@ pub enum FromPeer {
         at: OutputAt,
     },
     Input(Box<ToStarter>),
-    /// The job has ended on all nodes: the node answers [`ToPeer::Nothing`] once it has no output left.
+    /// The job has ended on all nodes: the node answers [`ToPeer::NoMoreOutput`] once it has no output left.
     JobEnded,
     /// Keepalive, for when nothing else was sent for a while.
     Alive,
@@ -92,12 +91,13 @@ pub enum ToPeer {
     /// The node has no output of this job and will get none: all of it was received, or is lost. Sent only
     /// after [`FromPeer::JobEnded`], because until then the job may still be opened there.
     Nothing,
-    /// Another command has attached to the job and gets its output. This one gets it again when the other is
+    /// Another command has attached to the job and receives its output. Output resumes here when the other command is
     /// gone.
     Elsewhere,
-    /// Streams that were fetched to their end over other connections; precedes [`ToPeer::Nothing`]. Since version 7.
+    /// Streams that were fetched to their end over other connections; precedes [`ToPeer::NoMoreOutput`]. Since version
+    /// 7.
     Fetched(Vec<StreamEnd>),
-    /// This connection carries nothing, or nothing more, and why.
+    /// The node sends nothing more on this connection, for the given reason.
     Refused {
         text: String,
     },

@@ -1,4 +1,4 @@
-//! What a job asks of a site's rules besides a queue and an account (dc-queues(7)).
+//! A job's policy requests besides queue and account: constraint, QOS, reservation and licenses (dc-queues(7)).
 
 use super::{Constraint, Ticket};
 use crate::codec::{DecodeError, Format, Text};
@@ -13,21 +13,21 @@ const LICENSES_MAX: usize = 16;
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct PolicyWants {
     pub constraint: Constraint,
-    /// Empty: [`PolicyWants::DEFAULT_QOS`].
+    /// Empty: [`PolicyRequest::DEFAULT_QOS`].
     pub qos: String,
     pub reservation: String,
     /// Held by the job while it has cores; by each running task of an array.
     pub licenses: Licenses,
-    /// The queues in which it may start, if there are several. Its ticket names one of them.
+    /// The queues in which the job may start, if there are several. Its [`SchedulingInfo`] names one of them.
     pub queues: Vec<String>,
-    /// Set by the scheduler: its time limit is the default of the queue in which it starts.
+    /// Set by the scheduler: the job's time limit is the default of the queue in which it starts.
     pub has_default_time: bool,
-    /// Set by the scheduler for an array with an allocation for several tasks at a time: their number. It may be
-    /// lowered and raised again while the array waits.
+    /// Set by the scheduler for an array whose allocation serves several tasks at a time: the number of array lanes.
+    /// May be lowered and raised again while the array is pending.
     pub array_lanes: u32,
 }
 
-/// The values of the options, as they were typed.
+/// The policy options' values as the user typed them.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct PolicyTexts<'a> {
     pub queue: Option<&'a str>,
@@ -38,7 +38,7 @@ pub struct PolicyTexts<'a> {
     pub licenses: Option<&'a str>,
 }
 
-/// What is changed of a job's [`PolicyWants`]; the rest stays.
+/// A partial update of a job's [`PolicyRequest`]; unset fields stay as they are.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct PolicyChange {
     pub constraint: Option<Constraint>,
@@ -50,7 +50,7 @@ pub struct PolicyChange {
     pub array_lanes: Option<u32>,
 }
 
-/// Names and counts, in the order in which they were given.
+/// License names and counts, in the order given.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Licenses(Vec<(String, u32)>);
 
@@ -70,13 +70,13 @@ impl PolicyWants {
         &NONE
     }
 
-    /// As a job keeps it: most jobs ask for none of this.
+    /// Converts to the form stored in a job: `None` for the default, which most jobs have.
     #[must_use]
     pub fn shared(self) -> Option<Arc<Self>> {
         (self != *Self::none()).then(|| Arc::new(self))
     }
 
-    /// The tasks at a time that an array with this many ranks runs, or waits for the nodes of. At least 1.
+    /// The number of array lanes, or `ranks` if the scheduler has set none. At least 1.
     #[must_use]
     pub fn lanes_or(&self, ranks: u32) -> u32 {
         if self.array_lanes > 0 { self.array_lanes } else { ranks.max(1) }
@@ -89,7 +89,7 @@ impl PolicyWants {
 }
 
 impl PolicyTexts<'_> {
-    /// A job's ticket and [`super::Wants::policy`]. An error is one line.
+    /// Parses the options into a job's scheduling info and policy request. The error is a one-line message.
     pub fn read(self) -> Result<(Ticket, Option<Arc<PolicyWants>>), String> {
         let mut queues = Vec::new();
         for name in self.queue.iter().flat_map(|list| list.split(',')) {
@@ -166,7 +166,7 @@ impl Licenses {
             && name.chars().all(|c| c.is_ascii_alphanumeric() || "_-.@".contains(c))
     }
 
-    /// Reads `NAME[:COUNT]`, with commas between. A count of 0 asks for nothing.
+    /// Parses comma-separated `NAME[:COUNT]`. A count of 0 requests nothing.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let mut all = Self::default();

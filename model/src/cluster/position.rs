@@ -1,17 +1,17 @@
-//! The journal position that a node has seen. It exposes a scheduler that runs on an older copy of its state.
+//! The journal position that a node has seen, used to detect a scheduler that runs on an older copy of its state.
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Position {
     /// Differs between clusters, and changes with each restore.
     pub history: u64,
-    /// When this run of dcsched began, on its time axis.
+    /// Start of this run of dcsched, on its time axis.
     pub run: u64,
     /// The number of a record that is on disk.
     pub record: u64,
 }
 
 impl Position {
-    /// Whether a scheduler that began its run at `start` lacks records up to this position.
+    /// Whether a scheduler whose run started at `start` lacks records up to this position.
     #[must_use]
     pub fn is_missing_from(self, start: Self) -> bool {
         self.history == start.history && self.run != start.run && self.record > start.record

@@ -1,5 +1,5 @@
-//! Progress that ranks report: a hint, passed from a node to dcsched and on to the job's followers. Never
-//! written to disk.
+//! Progress that ranks report: a hint, passed from a node to dcsched and on to the job's subscribers. Never written to
+//! disk.
 
 use crate::{Attempt, SubtaskId};
 

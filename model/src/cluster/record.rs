@@ -9,16 +9,15 @@ use std::sync::Arc;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ClusterRecord {
-    /// A job was accepted; its command is told once this is on disk.
+    /// A job was accepted; the client is notified once this is on disk.
     Submitted {
-        /// Its number, never used again.
+        /// The job's number, never reused.
         job: u64,
-        /// Its name in every file.
+        /// The job's UUID, which identifies it in all files.
         uuid: JobUuid,
-        /// The key its command chose: the same key again means the same job.
+        /// The client's idempotency key: the same key means the same job.
         key: [u8; 16],
         uid: u32,
-        /// What the job requires of the cluster.
         wants: Box<Wants>,
         /// The job record in spool's format.
         record: Arc<[u8]>,
@@ -28,33 +27,34 @@ pub enum ClusterRecord {
     /// The first launch of a job has started to run: its time limit counts from here.
     JobBegan {
         job: u64,
-        /// When, on the scheduler's axis (see [`ClusterRecord::Axis`]), in ns.
+        /// Start time on the scheduler's axis (see [`ClusterRecord::Axis`]), in ns.
         at: u64,
     },
     /// A job ends: its `Ended` decision is the next record.
     JobOver {
         job: u64,
-        /// When, on the scheduler's axis, in ns.
+        /// End time on the scheduler's axis, in ns.
         at: u64,
         /// A node's reason for the failure, for people; empty if the subtasks' outcomes explain it.
         reason: String,
-        /// `None`: as [`EndState::of_status`] says.
+        /// `None`: derived by [`JobEndState::from_exit_status`].
         state: Option<EndState>,
     },
     /// A job's ranks were paused for `ns`, up to `until` on the scheduler's axis. That time does not count.
     Paused { job: u64, until: u64, ns: u64 },
     /// One of a job's `nodes` nodes was down for `ns`, with attempts of these subtasks. That time is not charged.
     NodeDown { job: u64, ns: u64, nodes: u32, subtasks: Vec<SubtaskId> },
-    /// This boot of a node began at `at`. Its uptime tells a scheduler on another boot how much time has passed.
+    /// This boot of a node started at `at`. From the node's uptime a scheduler on another boot learns how much time has
+    /// passed.
     NodeBooted { node: u32, boot: [u8; 16], at: u64 },
-    /// The axis was continued from `from` at `until` by a host's time of day.
+    /// The time axis jumped from `from` to `until`, as estimated by a host's wall clock.
     AxisGap {
         from: u64,
         until: u64,
-        /// By how much the gap is too long: times before it move by that. `None` until the nodes have told.
+        /// How much too long the gap is; earlier times are shifted by this. `None` until the nodes have reported.
         error_ns: Option<i64>,
     },
-    /// An attempt of a script has begun on this node, and is given up by the next record.
+    /// An attempt of a script had started on this node, and is abandoned by the next record.
     Interrupted { job: u64, subtask: SubtaskId, attempt: Attempt, node: u32 },
     /// An srun step of this attempt of a script has lost tasks on `node`. Any end of the attempt is an interruption.
     StepLost { job: u64, subtask: SubtaskId, attempt: Attempt, node: u32 },
@@ -63,27 +63,27 @@ pub enum ClusterRecord {
     /// The state is an older copy: job numbers up to `last_job`, and `attempts` more attempts of each subtask, may have
     /// been used since. All unfinished jobs are held.
     Restored { last_job: u64, attempts: u32 },
-    /// A job does not wait for this other one any more: that is as far as it must be.
+    /// A dependency is satisfied: the job no longer waits for the other job.
     WaitOver { job: u64, after: After },
-    /// A job is changed.
+    /// A job is modified.
     Changed { job: u64, change: Box<Change> },
-    /// A job has been stopped, and waits again; its allocation holds nothing any more.
+    /// A job has been stopped and is pending again; its allocation holds nothing.
     Requeued { job: u64 },
     /// A job, or one of its subtasks, is stopped to make room for job `by`.
     Preempted {
         job: u64,
         subtask: Option<SubtaskId>,
         by: u64,
-        /// When, on the scheduler's axis, in ns.
+        /// Time of the preemption on the scheduler's axis, in ns.
         at: u64,
-        /// Estimated core time since its last checkpoint.
+        /// Estimated core time since the victim's last checkpoint.
         lost_ms: u64,
         /// The stopped attempt of `subtask`.
         attempt: Option<Attempt>,
     },
     /// A fact about an attempt that was ordered to stop.
     StopNoted { job: u64, note: StopNote },
-    /// A job that has preempted has failed to start, and may not preempt again; or it has started after all.
+    /// Sets or lifts the ban on preempting for a job that preempted others and then failed to start.
     PreemptionBar {
         job: u64,
         /// The subtask that has failed to start; `None`: a node has refused the whole job.
@@ -100,27 +100,27 @@ pub enum ClusterRecord {
     },
     /// A user's usage in an account; it replaces the earlier value.
     Charged { account: String, uid: u32, consumed: super::Consumed, gpu_ms: u64 },
-    /// A kernel ([`super::Ticket::kernel`]) took `ns` for this many cells per core.
+    /// A kernel ([`super::SchedulingInfo::kernel`]) took `ns` for this many cells per core.
     Timed { kernel: u64, cells: u64, ns: u64 },
     /// An ended job is removed from the state.
     Forgotten { job: u64 },
-    /// An allocation was requested; its command is told once this is on disk.
+    /// An allocation was requested; the client is notified once this is on disk.
     Allocation {
-        /// Its number, from the same sequence as jobs' numbers.
+        /// The allocation's number, from the same sequence as job numbers.
         allocation: u64,
-        /// The key its command chose: the same key again means the same allocation.
+        /// The client's idempotency key: the same key means the same allocation.
         key: [u8; 16],
         uid: u32,
         wants: Arc<AllocationWants>,
     },
     /// An allocation holds these CPUs of a node.
     AllocationHolds { allocation: u64, node: u32, cpus: CpuSet, devices: Vec<crate::Device> },
-    /// A script's allocation gives up a failed node, and waits for another.
+    /// A script's allocation releases a failed node, and waits for another.
     AllocationDrops { allocation: u64, node: u32 },
     /// An allocation holds everything it requested: its time limit counts from here.
     AllocationBegan {
         allocation: u64,
-        /// When, on the scheduler's axis, in ns.
+        /// Start time on the scheduler's axis, in ns.
         at: u64,
     },
     /// Nothing new starts in an allocation; it ends with the last job in it.
@@ -129,7 +129,7 @@ pub enum ClusterRecord {
     AllocationEnded { allocation: u64 },
     /// A node registered for the first time.
     NodeSeen {
-        /// Its number, never used again.
+        /// The node's number, never reused.
         node: u32,
         name: String,
     },
@@ -149,7 +149,7 @@ pub enum ClusterRecord {
     /// From here on nodes may hold leases of this length: a restarted scheduler waits that long for them,
     /// whatever its configuration says then.
     LeaseTold {
-        /// The longest one, in ns.
+        /// The longest lease, in ns.
         lease_ns: u64,
     },
     /// An operator drains a node (nothing new starts there), or puts it back into use.
@@ -166,7 +166,7 @@ pub enum StopNote {
     EndedFirst { subtask: Option<SubtaskId> },
 }
 
-/// A past time after the correction of a [`ClusterRecord::AxisGap`]. 0 stands for never, and stays.
+/// Shifts a past time by the correction of a [`ClusterRecord::AxisGap`]. 0 means never and is unchanged.
 #[must_use]
 pub fn corrected(at: u64, until: u64, error_ns: i64) -> u64 {
     if (1..until).contains(&at) { at.saturating_add_signed(error_ns).clamp(1, until) } else { at }

@@ -12,7 +12,7 @@ pub const ADDRESS_BYTES_MAX: usize = 264;
 /// The longest reason, in bytes.
 pub(super) const TEXT_BYTES_MAX: usize = 4096;
 
-/// What the connecting side may send.
+/// The message kinds that the connecting side may send to a relay.
 pub const FROM_RELAYED: &[Kind] = &[(0xc0, "connect", ADDRESS_BYTES_MAX + 4)];
 
 pub const TO_RELAYED: &[Kind] = &[(0xd0, "opened", 0), (0xd1, "refused", TEXT_BYTES_MAX + 4)];
@@ -32,7 +32,7 @@ pub enum FromRelayed {
 pub enum ToRelayed {
     /// Connected: what follows comes from the node.
     Opened,
-    /// Not connected, and why. The connection ends.
+    /// The relay did not connect, for the given reason. The connection ends.
     Refused { text: String },
 }
 

@@ -7,20 +7,20 @@ use crate::{Attempt, Counts, JobUuid, Rank, SubtaskId};
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 #[repr(u8)]
 pub enum NodeState {
-    /// It accepts work.
+    /// The node accepts work.
     Up = 1,
-    /// Nothing new starts there; what runs goes on.
+    /// Nothing new starts on the node; running work continues.
     Draining = 2,
     /// Nothing new starts there, and nothing runs.
     Drained = 3,
-    /// It is silent, but its lease has not ended.
+    /// The node is silent, but its lease has not expired.
     Suspect = 4,
-    /// Its lease has ended: no process of dc runs there.
+    /// The node's lease has expired: no dc process runs there.
     #[default]
     Lost = 5,
-    /// A provider was asked for it, and it has not registered.
+    /// The node was requested from a provider and has not registered.
     Requested = 6,
-    /// A provider can be asked for it.
+    /// The node can be requested from a provider.
     OnDemand = 7,
 }
 
@@ -53,11 +53,11 @@ pub struct NodeRow {
     pub number: u32,
     pub name: String,
     pub state: NodeState,
-    /// Why it is drained, for people.
+    /// Human-readable reason for a drain.
     pub reason: String,
-    /// Where its peer port is reached.
+    /// Address of the node's peer port.
     pub address: String,
-    /// Its key's fingerprint, as text; empty: a process of this host.
+    /// Fingerprint of the node's key, as text; empty for a process on the scheduler's host.
     pub fingerprint: String,
     pub cores: u32,
     /// Cores given to jobs.
@@ -67,31 +67,31 @@ pub struct NodeRow {
     pub ranks: u32,
     pub done: u64,
     pub heartbeats: u64,
-    /// Time since its last message, in ms.
+    /// Time since the node's last message, in ms.
     pub silent_ms: u64,
     /// Load average over a minute, in hundredths.
     pub load_centi: u32,
     /// Measured speed, in thousandths of the mean.
     pub speed_permille: u32,
-    /// `None` until it registers.
+    /// The limits that the node enforces; `None` until it registers.
     pub enforced: Option<Enforced>,
     pub resources: Counts,
-    /// Those given to jobs.
+    /// Counted resources given to jobs.
     pub resources_used: Counts,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct JobRow {
     pub id: u64,
-    /// Its name in every file.
+    /// The job's UUID, which identifies it in all files.
     pub uuid: JobUuid,
     pub name: String,
     pub uid: u32,
     /// `waiting`, `running`, `stopping`, `merging` or `ended`.
     pub state: String,
-    /// Why it waits, for people; empty when it does not.
+    /// Human-readable reason why the job is pending; otherwise empty.
     pub reason: String,
-    /// Its status, once it has ended.
+    /// The exit status, once the job has ended.
     pub status: Option<u8>,
     pub ranks: u32,
     pub cores: u32,
@@ -101,7 +101,7 @@ pub struct JobRow {
     pub cells: u64,
     /// Cells of completed subtasks.
     pub cells_done: u64,
-    /// Time since its first launch, in ms.
+    /// Time since the job's first launch, in ms.
     pub ran_ms: Option<u64>,
     /// Predicted time left, in ms.
     pub left_ms: Option<u64>,
@@ -113,16 +113,16 @@ pub struct SubtaskRow {
     /// `split`, `computing`, `computed`, `merging`, `completed` or `failed`.
     pub state: String,
     pub cells: u64,
-    /// Cells it has reported, or all of them once it is computed.
+    /// Cells reported as done, or all cells once the subtask is computed.
     pub cells_done: u64,
-    /// Its attempt; 0 before the first.
+    /// The current attempt; 0 before the first.
     pub attempt: Attempt,
-    /// Its lane, while it runs.
+    /// The subtask's rank while it runs.
     pub rank: Option<Rank>,
-    /// The node it runs on, or ran on.
+    /// The node that the subtask runs or ran on.
     pub node: String,
-    /// Time since its start, in ms, while it runs.
+    /// Run time so far, in ms, while the subtask runs.
     pub ran_ms: Option<u64>,
-    /// Predicted time left, in ms, while it runs.
+    /// Predicted time left, in ms, while the subtask runs.
     pub left_ms: Option<u64>,
 }

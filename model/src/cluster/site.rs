@@ -1,6 +1,6 @@
 //! A site's features, QOS, licenses, reservations and use of GPUs, as the scheduler lists them.
 
-/// The answer to [`super::Inquiry::Site`].
+/// Reply to [`super::SchedulerQuery::Site`].
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Site {
     /// Nodes that have features, in the order of their names.
@@ -10,7 +10,7 @@ pub struct Site {
     pub reservations: Vec<ReservationRow>,
     /// GPUs in use, for each row of the list of queues.
     pub queue_gpus: Vec<u64>,
-    /// GPU-milliseconds in all, for each row of the list of shares.
+    /// Total GPU-milliseconds, for each row of the list of shares.
     pub share_gpu_ms: Vec<u64>,
 }
 
@@ -23,7 +23,7 @@ pub struct QosRow {
     pub limits: Vec<(String, u64)>,
     /// Jobs that have not ended.
     pub jobs: u64,
-    /// In use.
+    /// Cores in use.
     pub cores: u64,
     pub gpus: u64,
 }
@@ -39,13 +39,13 @@ pub struct LicenseRow {
 pub struct ReservationRow {
     pub name: String,
     pub nodes: Vec<String>,
-    /// In ms since 1970.
+    /// Start of the reservation, in ms since 1970.
     pub from_ms: u64,
     pub until_ms: u64,
     /// As in dc.toml; "all" stands for every user.
     pub users: Vec<String>,
     pub accounts: Vec<String>,
-    /// Jobs that name it and have not ended.
+    /// Unfinished jobs that name the reservation.
     pub jobs: u64,
 }
 

@@ -2,7 +2,7 @@
 
 use super::{PolicyWants, Ticket, Wants};
 
-/// A command's question about queues.
+/// A read-only query from a command to the scheduler.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Inquiry {
     /// The cores of the node with this number, and what runs on them. Since version 6.
@@ -13,19 +13,19 @@ pub enum Inquiry {
     Details(super::detail::Selection),
     /// The site, as this user sees it. Since version 6.
     Setup { uid: u32 },
-    /// The nodes of the queue that a job with this ticket would get.
+    /// The nodes of the queue that a job with this scheduling info would get.
     Nodes(Ticket),
-    /// Queue and account of at most [`Inquiry::JOBS_MAX`] jobs.
+    /// Queue and account of at most [`SchedulerQuery::JOBS_MAX`] jobs.
     Labels(Vec<u64>),
     /// Slurm's variables of the user's running script. The answer is a text with a zero byte after each.
     Variables { job: u64, task: Option<u32> },
     /// Whether this batch script would be accepted. The answer is a refusal, or a text with any warning.
     Trial { wants: Box<Wants>, record: Vec<u8> },
-    /// As [`Inquiry::Nodes`], for a job with a constraint, a reservation or several queues. Since version 6.
+    /// As [`SchedulerQuery::Nodes`], for a job with a constraint, a reservation or several queues. Since version 6.
     NodesFor(Ticket, Box<PolicyWants>),
     /// Features, QOS, licenses and reservations. Since version 6.
     Site,
-    /// The alarms that have begun and not ended. Since version 6.
+    /// The active alarms. Since version 6.
     Alarms,
 }
 
@@ -33,7 +33,7 @@ pub enum Inquiry {
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Consumed {
     pub at: u64,
-    /// With decay by the half-life, and with GPUs counted as cores.
+    /// Usage after half-life decay, with GPUs counted as cores.
     pub recent_ms: u64,
     pub total_ms: u64,
 }
@@ -44,7 +44,7 @@ pub struct QueueRow {
     pub name: String,
     pub nodes: Vec<String>,
     pub priority: u64,
-    /// Time until jobs may start; 0: it is open.
+    /// Time until jobs may start; 0 if the queue is open.
     pub opens_ms: u64,
     /// Jobs that have not ended.
     pub jobs: u64,
@@ -62,10 +62,10 @@ pub struct ShareRow {
     /// The user's number, and fair-share factor in thousandths.
     pub user: Option<(u32, u32)>,
     pub shares: u64,
-    /// As in [`Consumed`].
+    /// As in [`AccountUsage`].
     pub recent_ms: u64,
     pub total_ms: u64,
-    /// In core-hours.
+    /// The budget, in core-hours.
     pub budget: Option<u64>,
 }
 

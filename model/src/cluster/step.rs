@@ -1,23 +1,25 @@
-//! What a step asks of the script that it runs in. A step is a job whose tasks start together and are never restarted.
+//! A job step's request to the script that it runs in. A step is a job whose tasks start together and are never
+//! restarted.
 
 use crate::{Counts, CpuSet, Device};
 
-/// The script is [`super::Wants::allocation`]. The step gets `nodes_min` of the nodes in `only`, in that order.
+/// A step's request. The script is [`super::ResourceRequest::allocation`]. The step gets `nodes_min` of the nodes in
+/// `only`, in that order.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct StepWants {
     /// The index of the script's task, if the script is an array.
     pub task: Option<u32>,
-    /// Whether it shares cores and devices with the script's other steps.
+    /// Whether the step shares cores and devices with the script's other steps.
     pub overlaps: bool,
-    /// So many consecutive tasks go to each node in turn; 0: each node gets one block.
+    /// Number of consecutive tasks that go to each node in turn; 0: each node gets one block.
     pub plane: u32,
-    /// The devices that its tasks share on each node; `None`: their own, or else all of the script's.
+    /// The devices that the step's tasks share on each node; `None`: their own, or else all of the script's.
     pub resources: Option<Counts>,
     /// The GPUs that each task of a node sees, as a bit for each of the step's; repeated for further tasks. Empty: all.
     pub gpu_masks: Vec<u64>,
-    /// The memory limit of its tasks on each node; 0: the script's.
+    /// Memory limit of the step's tasks on each node; 0: the script's.
     pub mem_bytes: u64,
-    /// Its number within the script or task, from 0. The scheduler sets this field and the next two.
+    /// The step's number within the script or task, from 0. The scheduler sets this field and the next two.
     pub number: u32,
     /// The CPUs and devices of an array's task that holds no allocation. No CPUs: the whole node.
     pub cpus: CpuSet,

@@ -6,8 +6,8 @@ use crate::layout;
 /// The longest name of a queue or an account, in bytes.
 const LABEL_BYTES_MAX: usize = 64;
 
-/// A command sets `queue` and `account`, or leaves them empty for the user's defaults. The scheduler fills
-/// in these defaults and all other fields before it stores the job.
+/// A job's queue, account and size. A command sets `queue` and `account`, or leaves them empty for the user's defaults.
+/// The scheduler fills in these defaults and all other fields before it stores the job.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Ticket {
     pub queue: String,
@@ -19,7 +19,7 @@ pub struct Ticket {
     pub subtasks: u32,
     /// The most cores that the job can use at once.
     pub cores: u32,
-    /// The fewest cores that it can start with.
+    /// The fewest cores that the job can start with.
     pub cores_min: u32,
     /// The most memory that a subtask asks for.
     pub mem_bytes: u64,
@@ -30,7 +30,7 @@ pub struct Ticket {
 }
 
 impl Ticket {
-    /// From the values of `-p` and `-A`; an error is one line.
+    /// Builds the info from the values of `-p` and `-A`. The error is a one-line message.
     pub fn named(queue: Option<&str>, account: Option<&str>) -> Result<Self, String> {
         let checked = |option: &str, given: Option<&str>| match given {
             Some(name) if name.is_empty() || !is_label(name) => Err(format!(

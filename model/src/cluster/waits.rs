@@ -1,23 +1,23 @@
-//! What a job waits for before it may have cores: other jobs, a time, its release.
+//! The conditions for a job to become eligible: dependencies on other jobs, a begin time, and holds.
 
 use crate::codec::DecodeError;
 use crate::job::Array;
 use crate::{layout, slurm};
 use std::fmt;
 
-/// The most other jobs that a job waits for.
+/// Maximum number of dependencies of one job.
 pub(super) const AFTER_MAX: usize = 10_000;
 
-/// How far another job must be, named as in the option.
+/// The kind of a dependency, named as in `--dependency`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum When {
-    /// It has begun, or has ended without that.
+    /// The other job has started, or has ended without starting.
     After = 1,
     AfterAny = 2,
-    /// It has ended with status 0.
+    /// The other job has ended with status 0.
     AfterOk = 3,
-    /// It has ended with another status.
+    /// The other job has ended with a non-zero status.
     AfterNotOk = 4,
     /// For each task of an array: the task with the same index has succeeded. Without one, as [`When::AfterOk`].
     AfterCorr = 5,
@@ -38,14 +38,14 @@ impl When {
     }
 }
 
-/// Another job, and how far it must be.
+/// A dependency on another job.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct After {
     pub when: When,
     pub job: u64,
-    /// The index of one task of that job, which stands in its place.
+    /// If set, the dependency is on this array task rather than the whole job.
     pub task: Option<u32>,
-    /// For [`When::After`]: so many minutes later.
+    /// For [`When::After`]: additional delay, in minutes.
     pub delay_min: u32,
 }
 
@@ -55,19 +55,19 @@ impl After {
         Self { when, job, task: None, delay_min: 0 }
     }
 
-    /// `12`, or `12_7` for a task.
+    /// The other job as text: `12`, or `12_7` for a task.
     #[must_use]
     pub fn other(&self) -> String {
         self.task.map_or(self.job.to_string(), |task| format!("{}_{task}", self.job))
     }
 
-    /// Reads `12`, `12_7`, `12_[1-3]`, `12_*` or a task's own number, and `+MINUTES`.
+    /// Parses `12`, `12_7`, `12_[1-3]`, `12_*` or a task's own id, with an optional `+MINUTES`.
     fn parse(when: When, text: &str) -> Result<Vec<Self>, WaitsError> {
         let wrong = || WaitsError::Number(text.escape_debug().to_string());
         let (other, delay) = text.split_once('+').unwrap_or((text, "0"));
         let (job, tasks) = other.split_once('_').unwrap_or((other, "*"));
         let job = job.parse().map_err(|_| wrong())?;
-        // Slurm reads a delay with any kind, and obeys it with this one.
+        // Slurm accepts a delay with any kind, but applies it only to `after`.
         let delay_min =
             delay.parse().map(|min| if when == When::After { min } else { 0 }).map_err(|_| wrong())?;
         let tasks = match tasks {
@@ -118,32 +118,32 @@ layout!(Condition: (When, Option<u32>, u32), 1,
 pub enum Hold {
     #[default]
     No = 0,
-    /// By its user.
+    /// Held by the job's user.
     ByUser = 1,
-    /// By an operator, who alone releases it.
+    /// Held by an operator; only an operator may release the job.
     ByOperator = 2,
 }
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Waits {
-    /// Other jobs: all of them must be so far, unless `is_any`.
+    /// Dependencies on other jobs. All must be satisfied, unless `is_any` is set.
     pub after: Vec<After>,
-    /// Whether all earlier jobs of its user with its name must have ended.
+    /// Whether all earlier jobs with the same user and name must have ended.
     pub is_singleton: bool,
-    /// Not before this time, in ns since 1970; in a request it may be a delay, with [`Waits::DELAY`].
+    /// Earliest start, in ns since 1970. In a request it may be a delay, marked by [`Waits::DELAY_FLAG`].
     pub begin_ns: Option<u64>,
     pub held: Hold,
-    /// It is being stopped, to wait again.
+    /// The job is being stopped in order to be requeued.
     pub is_requeued: bool,
-    /// It has ended early, and nodes keep its checkpoints and results for a resume.
+    /// The job ended early, and nodes keep its checkpoints and results for a resume.
     pub awaits_resume: bool,
     /// One of `after` and `is_singleton` is enough.
     pub is_any: bool,
-    /// It goes on waiting when its dependencies can never be met.
+    /// The job stays pending even if its dependencies can never be satisfied.
     pub stays: bool,
 }
 
-/// Why a text names no dependencies.
+/// Why a `--dependency` value is invalid.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum WaitsError {
     #[error(
@@ -161,7 +161,7 @@ pub enum WaitsError {
 }
 
 impl Waits {
-    /// The bit that marks a begin time as a delay, on which no host's time of day has a bearing. Since version 7.
+    /// The bit that marks a begin time as a relative delay, independent of any host's wall clock. Since version 7.
     pub const DELAY: u64 = 1 << 63;
 
     #[must_use]
@@ -169,8 +169,8 @@ impl Waits {
         *self == Self::default()
     }
 
-    /// Reads `afterok:ID[:ID…]`, its relatives, `singleton`, and `ID` for `afterany:ID`. Commas stand between them if
-    /// all must be met; any `?` in their place makes one enough.
+    /// Parses `afterok:ID[:ID…]` and the other kinds, `singleton`, and a bare `ID` for `afterany:ID`. With commas
+    /// between items all must be satisfied; any `?` instead makes one enough.
     pub fn parse(text: &str) -> Result<Self, WaitsError> {
         let mut waits = Self { is_any: text.contains('?'), ..Self::default() };
         let mut is_in_brackets = false;
@@ -207,7 +207,7 @@ impl Waits {
         Ok(waits)
     }
 
-    /// Whether a scheduler needs [`crate::VERSION_6`] to read it.
+    /// Whether a scheduler needs [`crate::VERSION_6`] to decode this value.
     #[must_use]
     pub fn needs_version_6(&self) -> bool {
         self.is_any
@@ -215,14 +215,14 @@ impl Waits {
             || self.after.iter().any(|after| *after != After::new(after.when, after.job))
     }
 
-    /// One dependency is met.
+    /// Removes a satisfied dependency, or all of them if one is enough.
     pub fn on_met(&mut self, after: &After) {
         self.after.retain(|other| other != after && !self.is_any);
         self.is_singleton &= !std::mem::take(&mut self.is_any);
     }
 }
 
-/// The dependencies, as [`Waits::parse`] reads them.
+/// Formats the dependencies as [`Waits::parse`] reads them.
 impl fmt::Display for Waits {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let items =
@@ -231,7 +231,7 @@ impl fmt::Display for Waits {
     }
 }
 
-/// The layout of a byte of flags, and the time to begin if there is one.
+/// The layout of a byte of flags, followed by the begin time if there is one.
 pub(crate) struct WaitFlags;
 layout!(WaitFlags: (bool, bool, Hold, bool, bool, bool, Option<u64>), 1,
 |&(is_singleton, is_requeued, held, awaits_resume, is_any, stays, begin_ns), w| {

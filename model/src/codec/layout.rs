@@ -12,16 +12,16 @@ use std::sync::Arc;
 /// The most items that a list reserves room for before it has decoded them.
 const RESERVED_MAX: usize = 256;
 
-/// A way to write a `T` as bytes.
+/// An encoding of `T` as bytes.
 pub trait Layout<T> {
-    /// No encoding is shorter. A list refuses a count that its input is too short for.
+    /// Lower bound on the encoded size. Lists use it to reject a count that the input is too short for.
     const BYTES_MIN: usize;
 
     fn put(value: &T, w: &mut Writer);
 
     fn get(r: &mut Reader<'_>) -> Result<T, DecodeError>;
 
-    /// The items of a list, without their count.
+    /// Writes the items of a list, without their count.
     fn put_items(items: &[T], w: &mut Writer) {
         items.iter().for_each(|item| Self::put(item, w));
     }
@@ -40,7 +40,7 @@ pub trait Layout<T> {
         w.bytes
     }
 
-    /// Reads a value that takes all these bytes.
+    /// Decodes a value that must use all of `bytes`.
     fn from_bytes(bytes: &[u8]) -> Result<T, DecodeError> {
         let r = &mut Reader::new(bytes);
         let value = Self::get(r)?;
@@ -66,7 +66,7 @@ pub trait Variants<T> {
         (Self::tag(value), w.bytes)
     }
 
-    /// Reads fields that take all these bytes.
+    /// Decodes a variant's fields, which must use all of `payload`.
     fn from_payload(tag: Self::Tag, payload: &[u8]) -> Result<T, DecodeError> {
         let r = &mut Reader::new(payload);
         let value = Self::get_fields(tag, r)?;
@@ -75,11 +75,11 @@ pub trait Variants<T> {
     }
 }
 
-/// A family of layouts, one for each type. All formats write numbers, bytes, collections and dc's small values alike:
-/// little-endian, an option behind a flag (u8), a collection behind its count (u32).
+/// A family of layouts, one for each type. All formats encode numbers, bytes, collections and dc's small values alike:
+/// little-endian, an option after a flag (u8), a collection after its count (u32).
 pub trait Format {}
 
-/// Implements [`Layout`] by two closures, where no list of fields describes the bytes.
+/// Implements [`ByteLayout`] with two closures, for encodings that no list of fields describes.
 #[macro_export]
 macro_rules! layout {
     ($([$($generics:tt)*])? $layout:ident $(<$($argument:tt),+>)?: $type:ty, $bytes_min:expr,
@@ -176,7 +176,7 @@ layout!([K: Ord, V, F: Format + Layout<K> + Layout<V>] F: BTreeMap<K, V>, 4,
     },
     |r| Ok(<List<F> as Layout<Vec<(K, V)>>>::get(r)?.into_iter().collect()));
 
-/// UTF-8 of at most `MAX` bytes, behind its length.
+/// Layout of length-prefixed UTF-8 of at most `MAX` bytes.
 pub struct Text<const MAX: usize>;
 layout!([const MAX: usize] Text<MAX>: String, 4, |text, w| w.bytes(text.as_bytes()), |r| {
     let bytes = r.bytes()?;
@@ -186,7 +186,7 @@ layout!([const MAX: usize] Text<MAX>: String, 4, |text, w| w.bytes(text.as_bytes
     std::str::from_utf8(bytes).map(str::to_owned).map_err(|_| DecodeError::Impossible("text"))
 });
 
-/// A [`Text`] that is cut to its limit when it is written.
+/// Like [`BoundedText`], but longer text is truncated when written.
 pub struct CutText<const MAX: usize>;
 layout!([const MAX: usize] CutText<MAX>: String, 4, |text, w| Self::put_str(text, w), |r| Text::<MAX>::get(r));
 
@@ -197,12 +197,12 @@ impl<const MAX: usize> CutText<MAX> {
     }
 }
 
-/// A text in which invalid UTF-8 is replaced.
+/// Layout of text in which invalid UTF-8 is replaced when read.
 pub struct LossyText;
 layout!(LossyText: String, 4,
     |text, w| w.bytes(text.as_bytes()), |r| Ok(String::from_utf8_lossy(r.bytes()?).into_owned()));
 
-/// At most `MAX` items behind their count.
+/// Layout of a count followed by at most `MAX` items.
 pub struct List<L, const MAX: usize = { usize::MAX }>(PhantomData<L>);
 layout!([T, L: Layout<T>, const MAX: usize] List<L, MAX>: Vec<T>, 4,
 |items, w| {
@@ -214,7 +214,7 @@ layout!([T, L: Layout<T>, const MAX: usize] List<L, MAX>: Vec<T>, 4,
     count => L::get_items(count, r),
 });
 
-/// The items of an array, without a count.
+/// Layout of a fixed-size array: the items without a count.
 pub struct Each<L>(PhantomData<L>);
 layout!([T: Default, L: Layout<T>, const N: usize] Each<L>: [T; N], N * L::BYTES_MIN,
 |items, w| L::put_items(items, w),
@@ -226,13 +226,13 @@ layout!([T: Default, L: Layout<T>, const N: usize] Each<L>: [T; N], N * L::BYTES
     Ok(items)
 });
 
-/// Items up to the end of the input, without a count.
+/// Layout of items up to the end of the input, without a count.
 pub struct ToEnd<L>(PhantomData<L>);
 layout!([T, L: Layout<T>] ToEnd<L>: Vec<T>, 0,
     |items, w| L::put_items(items, w),
     |r| std::iter::from_fn(|| r.appended(L::get).transpose()).collect());
 
-/// An option behind a flag.
+/// Layout of an option: a flag, then the value if present.
 pub struct Opt<L>(PhantomData<L>);
 layout!([T, L: Layout<T>] Opt<L>: Option<T>, 1,
     |value, w| {
@@ -241,17 +241,17 @@ layout!([T, L: Layout<T>] Opt<L>: Option<T>, 1,
     },
     |r| if r.bool()? { L::get(r).map(Some) } else { Ok(None) });
 
-/// An option without a flag, for an appended field or a section, which is left out for `None`.
+/// Layout of an option without a flag, for an appended field or a section that is omitted for `None`.
 pub struct Present<L>(PhantomData<L>);
 layout!([T, L: Layout<T>] Present<L>: Option<T>, 0,
     |value, w| value.iter().for_each(|value| L::put(value, w)), |r| L::get(r).map(Some));
 
-/// An option without a flag, in which the type's default stands for `None`.
+/// Layout of an option without a flag, in which the type's default encodes `None`.
 pub struct ZeroIsNone<L>(PhantomData<L>);
 layout!([T: Copy + Default + PartialEq, L: Layout<T>] ZeroIsNone<L>: Option<T>, L::BYTES_MIN,
     |value, w| L::put(&value.unwrap_or_default(), w), |r| Ok(Some(L::get(r)?).filter(|value| !is_default(value))));
 
-/// A value behind its length in bytes, so that it may have appended fields.
+/// Layout of a value prefixed with its length in bytes, so that it may have appended fields.
 pub struct Delimited<L>(PhantomData<L>);
 layout!([T, L: Layout<T>] Delimited<L>: T, 4 + L::BYTES_MIN,
     |value, w| w.sized(|w| L::put(value, w)), |r| L::from_bytes(r.bytes()?));
@@ -259,7 +259,7 @@ layout!([T, L: Layout<T>] Delimited<L>: T, 4 + L::BYTES_MIN,
 pub struct Boxed<L>(PhantomData<L>);
 layout!([T, L: Layout<T>] Boxed<L>: Box<T>, L::BYTES_MIN, |value, w| L::put(value, w), |r| L::get(r).map(Box::new));
 
-/// A field that is not written, and is read as its default.
+/// Layout of a field that is not written, and is read as its default.
 pub struct Absent;
 layout!([T: Default] Absent: T, 0, |_, _| (), |_| Ok(T::default()));
 
@@ -273,7 +273,7 @@ pub fn type_of<T>(_: &T) -> PhantomData<T> {
     PhantomData
 }
 
-/// [`Layout::BYTES_MIN`] of a field whose type only its accessor names.
+/// [`ByteLayout::BYTES_MIN`] of a field whose type only its accessor names.
 #[doc(hidden)]
 pub const fn bytes_min<L: Layout<T>, S, T>(_: fn(&S) -> PhantomData<T>) -> usize {
     L::BYTES_MIN

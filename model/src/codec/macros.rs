@@ -1,27 +1,27 @@
 //! [`layouts!`](crate::layouts): encoder and decoder from one list of fields.
 
-/// Implements [`Layout`](crate::codec::Layout) for structs and enums, in the format that is named first.
+/// Implements [`ByteLayout`](crate::codec::ByteLayout) for structs and enums, in the format that is named first.
 ///
 /// ```
-/// use dc_model::codec::{Format, Layout, Text, Writer};
+/// use dc_model::codec::{BoundedText, ByteFormat, ByteLayout, ByteWriter};
 ///
 /// struct Disk;
-/// impl Format for Disk {}
+/// impl ByteFormat for Disk {}
 ///
 /// struct Node { number: u32, name: String, drained: bool }
 /// enum Event { Seen(Node), Lost { number: u32 } }
 ///
 /// dc_model::layouts! { Disk;
-///     struct Node { number, name: Text<64>; drained }
+///     struct Node { number, name: BoundedText<64>; drained }
 ///     enum Event: u8, "event" { 1 => Seen(node), 2 => Lost { number } }
 /// }
 ///
-/// let mut w = Writer::new();
+/// let mut w = ByteWriter::new();
 /// Disk::put(&Event::Seen(Node { number: 7, name: "a".into(), drained: false }), &mut w);
 /// assert_eq!(w.bytes, [1, 7, 0, 0, 0, 1, 0, 0, 0, b'a']);
 /// ```
 ///
-/// Fields stand in the order of their bytes, and all must be listed.
+/// List all fields, in the order in which they are encoded.
 ///
 /// | notation | meaning |
 /// |---|---|
@@ -30,7 +30,7 @@
 /// | `a \| b: L` | together, as `L` writes the tuple `(a, b)` |
 /// | `; a, b` | appended by later versions: trailing defaults are not written, and missing fields are defaults |
 /// | `struct S if check else "what"` | a decoded value that fails `check` is an invalid "what" |
-/// | `enum E: u8, "what" { 1 => A, … }` | a tag and the variant's fields; also [`Variants`](crate::codec::Variants) |
+/// | `enum E: u8, "what" { 1 => A, … }` | a tag and the variant's fields; also [`EnumLayout`](crate::codec::EnumLayout) |
 /// | `1 if condition => A { … }` | one of several tags of a variant |
 #[macro_export]
 macro_rules! layouts {

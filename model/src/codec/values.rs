@@ -1,5 +1,5 @@
-//! dc's small values, which every format writes alike. Files have them, so these bytes never change: a message that
-//! needs others names a layout of its own.
+//! Encodings of dc's small values, shared by all formats. Files contain them, so these bytes never change: a message
+//! that needs different ones names its own layout.
 
 use super::Format;
 use crate::job::Array;

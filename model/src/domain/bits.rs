@@ -39,8 +39,7 @@ impl Bits {
         Ok(Self { stride, bytes })
     }
 
-    /// Takes over rows in P4's format; `bytes` has the length [`Bits::stride`] × rows. Padding bits are
-    /// cleared.
+    /// Takes over rows in P4's format; `bytes` has the length [`BitMask::stride`] × rows. Padding bits are cleared.
     pub(super) fn of_rows(nx: u32, mut bytes: Vec<u8>) -> Self {
         let stride = Self::stride(nx);
         let padding = stride as u32 * 8 - nx;

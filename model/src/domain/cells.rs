@@ -1,4 +1,4 @@
-//! Takes a file's values cell by cell, in any order, and makes the domain of them.
+//! Collects a file's values cell by cell, in any order, and builds the domain from them.
 
 use super::bits::Bits;
 use super::levels::Levels;
@@ -6,15 +6,15 @@ use super::selection::Condition;
 use super::weights::{Weights, zeros};
 use super::{Domain, DomainError, Meaning, WEIGHT_MAX};
 
-/// Numbers from this size on mean a missing value: files use fill values such as 1e20 and 9.97e36.
+/// Numbers of at least this magnitude count as missing: files use fill values such as 1e20 and 9.97e36.
 const FILL_MIN: f64 = 1e15;
 
-/// One value of a file.
+/// One cell's value as read from a file.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Value {
     Integer(i128),
     Float(f64),
-    /// Declared as missing by the file: land.
+    /// Declared as missing by the file, such as land in ocean data.
     Missing,
 }
 
@@ -35,10 +35,10 @@ pub(super) enum Cells {
 #[derive(Debug)]
 pub(super) struct Costs {
     weights: Weights,
-    /// The other cells have the weight 0.
+    /// Cells that fail this condition get the weight 0.
     condition: Option<Condition>,
     takes_fractions: bool,
-    /// All values, from the first on that is no weight as it is.
+    /// All values as floats; filled once a value cannot be used as a weight without scaling.
     amounts: Vec<f32>,
 }
 
@@ -69,7 +69,7 @@ impl Costs {
 }
 
 impl Cells {
-    /// For weights that were asked for: fractions are scaled.
+    /// A collector for explicitly requested weights; fractions are scaled.
     pub(super) fn weights(nx: u32, ny: u32, condition: Option<Condition>) -> Result<Self, DomainError> {
         let weights = Weights::of_grid(nx, ny)?;
         Ok(Self::Weights(Costs { weights, condition, takes_fractions: true, amounts: Vec::new() }))
@@ -80,7 +80,7 @@ impl Cells {
         Ok(Self::Weights(Costs { weights, condition: None, takes_fractions: false, amounts: Vec::new() }))
     }
 
-    /// For a field of a format that declares missing values.
+    /// A collector for a field in a format that declares missing values.
     pub(super) fn of_field(
         nx: u32,
         ny: u32,
@@ -136,8 +136,8 @@ impl Cells {
     }
 }
 
-/// Numbers, some of which may be missing, as for land in ocean data: then cells with a number are effective.
-/// If none is missing, or all are 0 or 1, cells other than 0 are effective.
+/// Derives a mask from numbers, some of which may be missing, as for land in ocean data: then cells with a number are
+/// effective. If none is missing, or all are 0 or 1, non-zero cells are effective.
 #[derive(Debug)]
 pub(super) struct Field {
     numbers: Bits,
@@ -147,8 +147,8 @@ pub(super) struct Field {
     has_others: bool,
     has_positive: bool,
     has_negative: bool,
-    /// Whether numbers of both signs, of which none is missing, are an error: heights and depths do not tell
-    /// which of them is computed.
+    /// Whether values of both signs, with none missing, are an error: with heights and depths it is unclear which cells
+    /// are computed.
     needs_condition: bool,
 }
 
@@ -193,7 +193,7 @@ impl Field {
 }
 
 impl Value {
-    /// A number of a file that declares which values are missing.
+    /// Converts a number from a format that declares missing values; NaN and fill values become `Missing`.
     pub(super) fn of_field(number: f64) -> Self {
         let value = Self::Float(number);
         if value.is_missing() { Self::Missing } else { value }

@@ -70,7 +70,7 @@ impl Conventions {
         self.is_single || self.kind == Type::Float && self.scale == 1.0 && self.offset == 0.0
     }
 
-    /// Decodes a value, given by all its bytes.
+    /// Decodes one value from its bytes.
     pub(super) fn value(&self, bytes: &[u8]) -> Value {
         let stored = self.kind.number(bytes);
         let (low, high) = self.valid;
@@ -90,7 +90,7 @@ impl Conventions {
     }
 }
 
-/// A warning if the limits of a packed variable look like unpacked values, which its readers do not take them for.
+/// Returns a warning if a packed variable's valid range looks like unpacked values, which readers do not treat it as.
 #[must_use]
 pub fn doubt(variable: &Variable) -> Option<String> {
     let is_float = |kind| matches!(kind, Type::Float | Type::Double);
@@ -123,7 +123,7 @@ fn unpacking(variable: &Variable, name: &str) -> Option<f64> {
     Some(attribute.kind.number(first))
 }
 
-/// A number as a variable of this type stores it: a fill value of 64 bits may belong to values of 32.
+/// Rounds a number as a variable of this type stores it: a 64-bit fill value may belong to 32-bit values.
 fn as_stored(kind: Type, number: f64) -> f64 {
     0.0 + if kind == Type::Float { f64::from(number as f32) } else { number }
 }

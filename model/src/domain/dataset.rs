@@ -8,15 +8,15 @@ use crate::netcdf::{Header, Variable};
 pub(super) const PIECE_BYTES: u64 = 1 << 20;
 
 pub trait Dataset: std::fmt::Debug {
-    /// Its number of records is stated.
+    /// The dataset's header, with the number of records filled in.
     fn header(&self) -> &Header;
 
     fn len_bytes(&self) -> u64;
 
-    /// Fills `out` with big-endian values from a position in one of the header's variables on.
+    /// Fills `out` with big-endian values, starting at a position within one of the header's variables.
     ///
     /// # Errors
-    /// When they cannot be read.
+    /// The values cannot be read.
     fn read_at(&mut self, at: u64, out: &mut [u8]) -> Result<(), DomainError>;
 }
 

@@ -244,7 +244,7 @@ proptest! {
         prop_assert_eq!(Domain::read(&raw).unwrap(), mask);
     }
 
-    /// Any bytes give an answer or an error, never a panic.
+    /// Arbitrary input yields a domain or an error, never a panic.
     #[test]
     fn no_bytes_make_it_panic(kind in 0usize..8, tail in prop::collection::vec(any::<u8>(), 0..60)) {
         let heads: [&[u8]; 8] =

@@ -10,20 +10,19 @@ const FORMATS: &str = "PBM, PGM, .npy, NetCDF, GeoTIFF, ESRI ASCII grids and MET
 /// Why bytes are not a valid domain.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DomainError {
-    /// No bytes at all.
     #[error("the file is empty; {FORMATS}")]
     NoBytes,
     #[error("no known format: it begins with \"{}\"; {FORMATS}", begin.escape_ascii())]
     NotNetpbm {
-        /// Its first bytes, at most 4.
+        /// The file's first bytes, at most 4.
         begin: Vec<u8>,
     },
     /// A known format that is not supported.
     #[error("this is {what}, which dcrun does not read; {remedy}")]
     Foreign {
-        /// Its name with an article.
+        /// The format's name, with an article.
         what: &'static str,
-        /// How to convert it to a supported format.
+        /// How to convert the file to a supported format.
         remedy: &'static str,
     },
     /// A colour or PAM image of the netpbm family.
@@ -31,9 +30,9 @@ pub enum DomainError {
     OtherNetpbm {
         /// The digit after the P.
         number: char,
-        /// Its name with an article.
+        /// The image type's name, with an article.
         what: &'static str,
-        /// The command that converts it.
+        /// The command that converts the image.
         tool: &'static str,
     },
     /// The header ends before it is complete.
@@ -53,7 +52,6 @@ pub enum DomainError {
     /// A side of 0.
     #[error("a grid of {nx} × {ny} has no cells")]
     NoCells { nx: u64, ny: u64 },
-    /// A side that is too long.
     #[error("a grid of {nx} × {ny} is too large; {} is the longest side", super::SIDE_MAX)]
     Grid { nx: u64, ny: u64 },
     /// A maxval that PGM does not allow.
@@ -89,7 +87,7 @@ pub enum DomainError {
     Trailing {
         nx: u32,
         ny: u32,
-        /// How many bytes.
+        /// Number of extra bytes.
         extra: u64,
     },
     /// An invalid byte in a plain raster.
@@ -100,23 +98,23 @@ pub enum DomainError {
     AboveMaxval {
         x: u64,
         y: u64,
-        /// Its value; if that overflows, the largest number possible.
+        /// The cell's value; `u64::MAX` if it overflows.
         value: u64,
         maxval: u16,
     },
     /// A number of weights that differs from the number of cells.
     #[error("{expected} weights are wanted, {found} are there")]
     Values { expected: u64, found: u64 },
-    /// The header of an `.npy` file.
+    /// An invalid `.npy` header.
     #[error("the .npy file {0}")]
     Npy(#[from] HeaderError),
     /// The array of an `.npy` file is not two-dimensional.
     #[error("the array of the .npy file has {axes} as its number of axes; a grid has 2, rows and columns")]
     Axes { axes: usize },
-    /// The header of a NetCDF file.
+    /// An invalid NetCDF header.
     #[error("the NetCDF file {0}")]
     NetCdf(#[from] netcdf::HeaderError),
-    /// No variable was taken.
+    /// No variable could be selected.
     #[error("the NetCDF file {what}; give one as FILE:VARIABLE: {names}")]
     NoVariable {
         /// Why, as the end of a sentence.
@@ -133,7 +131,7 @@ pub enum DomainError {
     NameOfVariable { name: String },
     #[error("{variable} has {what}")]
     VariableAxes {
-        /// Its name and axes.
+        /// The variable's name and axes.
         variable: String,
         /// Too many or too few axes, and the remedy.
         what: String,
@@ -145,15 +143,15 @@ pub enum DomainError {
     /// The file ends before the values of a variable.
     #[error("truncated: the values of {} end at byte {end}, the file at {len_bytes}", shown(variable))]
     VariableCut { variable: String, end: u64, len_bytes: u64 },
-    /// A variable of a format that has none.
+    /// A variable was named, but the file's format has none.
     #[error("a file of this format has no variables: leave out '{}'", shown(given))]
     NoVariables { given: String },
-    /// Heights and depths, for example.
+    /// The field has values of both signs, such as heights and depths, and no condition.
     #[error(
         "some values are below 0, others above, and none is missing: add a condition for the effective ones, such as ':<0', in quotes"
     )]
     Signs,
-    /// Something in an ESRI ASCII grid that is no number.
+    /// A token in an ESRI ASCII grid that is not a number.
     #[error("byte {at}: '{word}' is not a valid {what}")]
     Word { at: u64, word: String, what: &'static str },
     /// A value that is not a valid weight.
@@ -173,7 +171,7 @@ pub enum DomainError {
     Unreadable(String),
     #[error("as a METIS graph: line {line}: {what}")]
     Graph { line: usize, what: String },
-    /// Connectivity that is no mesh, or a request that a mesh cannot meet.
+    /// Invalid mesh connectivity, or a request that a mesh cannot meet.
     #[error("{0}")]
     Mesh(String),
     /// The sum of the weights overflows.

@@ -4,11 +4,10 @@
 use super::cells::{Cells, Value};
 use super::{Condition, Domain, DomainError, Map, Meaning, check_sides};
 
-/// The longest word; numbers are shorter.
+/// Maximum length of a token; numbers are shorter.
 const WORD_BYTES_MAX: usize = 64;
-/// The value that is missing when the header names none.
+/// The value that marks a missing cell if the header names none.
 const NODATA: f64 = -9999.0;
-/// The names of the header.
 const KEYS: [&str; 10] = [
     "ncols",
     "nrows",
@@ -22,10 +21,10 @@ const KEYS: [&str; 10] = [
     "nodata_value",
 ];
 
-/// How the text is saved.
+/// The text encoding of an ESRI ASCII file.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Encoding {
-    /// The length of its byte-order mark.
+    /// Length of the byte order mark.
     mark_bytes: u64,
     /// In UTF-16 each letter of a grid has a zero byte.
     is_utf16: bool,
@@ -47,7 +46,7 @@ pub(super) fn encoding(begin: &[u8]) -> Option<Encoding> {
 }
 
 impl Map {
-    /// Where an ESRI ASCII grid of `ny` rows lies, by the first bytes of its file; `None` for other files.
+    /// Reads the georeference of an ESRI ASCII grid of `ny` rows from the file's first bytes; `None` for other files.
     #[must_use]
     pub fn of_esri(begin: &[u8], ny: u32) -> Option<Self> {
         let text = begin.iter().skip(encoding(begin)?.mark_bytes as usize).filter(|byte| **byte != 0);
@@ -62,7 +61,7 @@ impl Map {
     }
 }
 
-/// Reads a file piece by piece.
+/// Streaming decoder for an ESRI ASCII grid.
 #[derive(Debug)]
 pub(super) struct Decoder {
     meaning: Meaning,
@@ -71,10 +70,10 @@ pub(super) struct Decoder {
     len_bytes: u64,
     /// Position of the next byte.
     at: u64,
-    /// The word that may continue in the next piece, and its position.
+    /// The current token, which may continue in the next chunk, and its position.
     word: Vec<u8>,
     word_at: u64,
-    /// The name in the header whose number comes next.
+    /// The header key whose value comes next.
     key: Option<&'static str>,
     columns: Option<u64>,
     rows: Option<u64>,
@@ -164,7 +163,7 @@ impl Decoder {
         cells.finish(nx, ny)
     }
 
-    /// Takes the word that has ended.
+    /// Processes the token that has just ended.
     fn word(&mut self) -> Result<(), DomainError> {
         if self.grid.is_none() {
             if let Some(key) = self.key.take() {
@@ -203,13 +202,13 @@ impl Decoder {
         Ok(())
     }
 
-    /// Begins with the values. A file that is too short for its grid allocates nothing, and its values are only
-    /// counted for the message.
+    /// Starts reading cell values. If the file is too short for its grid, nothing is allocated and the values are only
+    /// counted for the error message.
     fn try_begin(&mut self) -> Result<(), DomainError> {
         let columns = self.columns.ok_or(DomainError::HeaderCut { what: "ncols" })?;
         let rows = self.rows.ok_or(DomainError::HeaderCut { what: "nrows" })?;
         check_sides(columns, rows)?;
-        // `check_sides` has limited them.
+        // `check_sides` guarantees that both fit.
         let (nx, ny) = (columns as u32, rows as u32);
         let bytes = self.len_bytes.saturating_sub(self.word_at);
         // Each value takes at least two bytes, except the last.
@@ -239,7 +238,6 @@ impl Decoder {
         Ok(())
     }
 
-    /// The word as a number.
     fn number(&self) -> Result<f64, DomainError> {
         let text = std::str::from_utf8(&self.word).ok();
         text.and_then(|text| text.parse().ok()).ok_or_else(|| self.no("number"))

@@ -1,4 +1,4 @@
-//! ESRI ASCII grids as people's programs write them, in pieces and as a whole.
+//! Tests of ESRI ASCII grids as various programs write them, read in chunks and at once.
 
 use crate::domain::{Domain, DomainError, DomainReader, Meaning, Selection};
 
@@ -41,7 +41,7 @@ fn headers_in_any_order_case_and_line_ends() {
     assert_eq!((weights.is_mask(), weights.cost()), (false, 10));
 }
 
-/// As the shell of Windows saves what a program prints.
+/// The Windows shell saves redirected output as UTF-16.
 #[test]
 fn text_in_utf_16() {
     let text = format!("{HEADER}1 0 -1\r\n2.5 3 4\r\n");

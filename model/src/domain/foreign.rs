@@ -1,4 +1,4 @@
-//! Formats that are recognised only to say how they are converted.
+//! Unsupported formats, recognised only to tell the user how to convert them.
 
 use super::DomainError;
 
@@ -18,7 +18,7 @@ const FOREIGN: [(&[u8], &str, &str); 10] = [
 const IMAGE: &str = "gdal_translate -of PNM, or ImageMagick's convert FILE field.pgm, makes weights of it";
 const UTF16: &str = "iconv -f UTF-16 -t ASCII FILE converts it";
 
-/// The error for a file that begins so.
+/// The error for a file that starts with `bytes`.
 pub(super) fn foreign(bytes: &[u8]) -> DomainError {
     match FOREIGN.into_iter().find(|(begin, ..)| bytes.starts_with(begin)) {
         Some((_, what, remedy)) => DomainError::Foreign { what, remedy },

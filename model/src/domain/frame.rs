@@ -1,5 +1,4 @@
-//! A new NetCDF file for values on a domain's cells: its dimensions, the variables that give the cells coordinates,
-//! and the fields.
+//! The layout of a new NetCDF file for values on a domain's cells: dimensions, coordinate variables and fields.
 
 mod coordinates;
 
@@ -12,7 +11,7 @@ const GRID_MAPPING: &str = "grid_mapping";
 pub struct Frame {
     /// The new file's header.
     pub header: Header,
-    /// Where the values of each of its variables come from.
+    /// The source of each variable's values.
     pub sources: Vec<Source>,
     /// The dimensions of rows and columns, or of a mesh's cells.
     axes: Vec<usize>,
@@ -22,9 +21,9 @@ pub struct Frame {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Source {
-    /// In the domain's file: pieces of equal length, each `distance` after the beginning of the one before.
+    /// Copied from the domain's file: chunks of equal length whose starts are `distance` apart.
     Stored { kind: Type, begin: u64, piece_bytes: u64, pieces: u64, distance: u64 },
-    /// These encoded values, repeated as often as the variable has room.
+    /// These encoded values, repeated to fill the variable.
     Values(Vec<u8>),
 }
 
@@ -89,7 +88,7 @@ impl Frame {
         std::iter::once(name.to_owned()).chain(numbered).find(is_free).unwrap_or_default()
     }
 
-    /// Adds a dimension under a free name, with a coordinate if there are `values`; returns its number.
+    /// Adds a dimension under an unused name, with a coordinate variable if there are `values`. Returns its index.
     pub fn add_axis(&mut self, name: &str, length: u64, values: &[f64], attributes: Vec<Attribute>) -> usize {
         let (name, number) = (self.free_name(name), self.header.dimensions.len());
         if !values.is_empty() {
@@ -100,8 +99,8 @@ impl Frame {
         number
     }
 
-    /// Adds a field under a free name, with the cells' axes after its own; returns its number. `fill`, encoded, is
-    /// the value of cells that have none.
+    /// Adds a field under an unused name, with the cells' axes after its own, and returns its index. `fill` is the
+    /// encoded value of cells that have none.
     pub fn add_field(&mut self, mut field: Variable, fill: Vec<u8>) -> usize {
         field.name = self.free_name(&field.name);
         field.dimensions.extend(&self.axes);

@@ -1,4 +1,4 @@
-//! Which variables of a file go with a grid to another file.
+//! Tests of which variables are copied with a grid into an output file.
 
 use super::*;
 use crate::domain::Selection;
@@ -18,7 +18,7 @@ fn variable(name: &str, dimensions: &[usize], attributes: &[(&str, &str)]) -> Va
     }
 }
 
-/// A field with records, of which rows are one.
+/// A header whose field has its rows along the record dimension.
 fn header() -> Header {
     let dimension = |(name, length): (&str, u64)| Dimension { name: name.to_owned(), length };
     let mut header = Header {
@@ -51,7 +51,7 @@ fn coordinates_go_with_the_grid() {
     assert_eq!(names(&frame.header), ["y", "y_edges", "x", "lon", "basin", "crs"]);
     assert_eq!(frame.header.variables[0].attributes, from.variables[1].attributes);
     assert_eq!(frame.header.variables[2].attributes, [], "what is not there is not referred to");
-    // Rows were records, 8 bytes of each for y.
+    // Rows are records in the source, with 8 bytes of y in each.
     let stored = |nth: usize, piece_bytes, pieces, distance| Source::Stored {
         kind: Type::Double,
         begin: from.variables[nth].begin,

@@ -4,7 +4,7 @@ use crate::Block;
 use std::fmt;
 use std::str::FromStr;
 
-/// As text: the width, and after a blank the periodic axes.
+/// A halo's width and periodic axes. As text: the width, then a blank and the periodic axes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Halo {
     /// Cells on each side.
@@ -19,7 +19,7 @@ pub struct Periodic {
     pub y: bool,
 }
 
-/// A block with its halo. It reaches beyond the grid on periodic axes only.
+/// A block with its halo, which extends beyond the grid only on periodic axes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HaloBlock {
     pub x0: i64,

@@ -21,7 +21,7 @@ impl Levels {
         Ok(Self { condition, numbers, not_zero, has_gaps: false, has_others: false })
     }
 
-    /// Counts a level of the column at this place.
+    /// Counts one level of the column at index `at`.
     pub(super) fn put(&mut self, at: usize, value: Value) -> Result<(), DomainError> {
         let number = value.number();
         if value.is_missing() {

@@ -56,7 +56,7 @@ pub struct Domain {
     cells: Cells,
     effective: u64,
     cost: u64,
-    /// Of a mesh, which is one row with the cells of each part together: the number of each cell in the mesh.
+    /// For a mesh, stored as one row with each part's cells together: each cell's number in the mesh.
     order: Option<Vec<u32>>,
 }
 
@@ -85,7 +85,7 @@ impl Domain {
     /// and columns (truth values are a mask, whole numbers weights), a NetCDF file with one field, or an ESRI ASCII grid.
     ///
     /// # Errors
-    /// Describes the first fault. Nothing is allocated for a header that claims more data than there is.
+    /// Describes the first error. Nothing is allocated for a header that claims more data than there is.
     pub fn read(bytes: &[u8]) -> Result<Self, DomainError> {
         Self::read_as(bytes, Meaning::AsFound)
     }
@@ -152,13 +152,13 @@ impl Domain {
         Ok(Self { nx, ny, cells: Cells::Mask(bits), effective, cost: effective, order: None })
     }
 
-    /// For the parts of a mesh: the number that each cell of the only row has in the mesh.
+    /// For a partitioned mesh: the mesh number of each cell in the single row.
     #[must_use]
     pub fn order(&self) -> Option<&[u32]> {
         self.order.as_deref()
     }
 
-    /// The place of a cell in the user's data: row by row in a grid, its number in a mesh.
+    /// A cell's index in the user's data: row-major in a grid, the cell's number in a mesh.
     #[must_use]
     pub fn index(&self, x: u32, y: u32) -> u64 {
         match self.order().and_then(|order| order.get(x as usize)) {
@@ -182,7 +182,7 @@ impl Domain {
         Block { x0: 0, y0: 0, x1: self.nx, y1: self.ny }
     }
 
-    /// Whether it is a mask, so that every weight is 0 or 1 and cost is the count of effective cells.
+    /// Whether the domain is a mask: every weight is 0 or 1, and cost is the count of effective cells.
     #[must_use]
     pub fn is_mask(&self) -> bool {
         matches!(self.cells, Cells::Mask(_))

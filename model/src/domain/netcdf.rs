@@ -1,5 +1,5 @@
-//! Domains in NetCDF's classic formats: a variable of rows and columns, which follow as they are in the file.
-//! Read as a stream; what does not belong to the grid is passed over.
+//! Domains in NetCDF's classic formats: a variable of rows and columns, in the file's order. Read as a stream; bytes
+//! outside the grid are skipped.
 
 use super::cells::Cells;
 use super::conventions::Conventions;
@@ -9,10 +9,10 @@ use super::variable::{Place, find, place};
 use super::{Domain, DomainError, Meaning, Selection};
 use crate::netcdf::{Header, Variable};
 
-/// With so many bytes the header is looked at first.
+/// The header is first parsed once this many bytes have arrived.
 const HEAD_BYTES: usize = 4096;
 
-/// Reads a file piece by piece.
+/// Streaming decoder for a classic NetCDF file.
 #[derive(Debug)]
 pub(super) struct Decoder {
     meaning: Meaning,
@@ -20,7 +20,7 @@ pub(super) struct Decoder {
     len_bytes: u64,
     /// The first bytes of the file, until the header is complete.
     head: Vec<u8>,
-    /// The header is looked at again when so many bytes are there.
+    /// The header is parsed again once this many bytes have arrived.
     wanted: usize,
     grid: Option<Grid>,
 }
@@ -42,7 +42,7 @@ impl Decoder {
         Ok(())
     }
 
-    /// Returns the domain, and the selection with the name of the variable that was taken.
+    /// Returns the domain, and the selection with the chosen variable's name.
     pub(super) fn finish(mut self) -> Result<(Domain, Selection), DomainError> {
         if self.grid.is_none() {
             self.try_begin()?;
@@ -53,8 +53,7 @@ impl Decoder {
         }
     }
 
-    /// Begins with the values, if the header is complete. Nothing is allocated if the file is too short for
-    /// them.
+    /// Starts reading values if the header is complete. Nothing is allocated if the file is too short for them.
     fn try_begin(&mut self) -> Result<(), DomainError> {
         let Some(mut header) = Header::parse(&self.head)? else { return Ok(()) };
         header.count_records(self.len_bytes);
@@ -73,9 +72,9 @@ pub(super) struct Grid {
     /// Bytes of a value.
     size: u8,
     cells: Cells,
-    /// Position in the file of the next byte that comes.
+    /// File offset of the next input byte.
     at: u64,
-    /// Position in the file of the next byte that is used.
+    /// File offset of the next byte that belongs to the grid.
     next: u64,
     /// Position in the file after the last value.
     end: u64,
@@ -83,7 +82,7 @@ pub(super) struct Grid {
     x: u32,
     y: u32,
     level: u64,
-    /// The first bytes of a value that continues in the next piece.
+    /// The first bytes of a value that continues in the next chunk.
     cut: Vec<u8>,
 }
 
@@ -149,7 +148,7 @@ impl Grid {
             let unused = usize::try_from(self.next.saturating_sub(self.at)).unwrap_or(usize::MAX);
             bytes = self.pass(bytes, unused.min(bytes.len())).1;
             if self.cut.is_empty() && bytes.len() >= size {
-                // As many values of this row as follow each other.
+                // The number of this row's values that are contiguous in the file.
                 let left = if self.place.cell_bytes == size as u64 { self.place.nx - self.x } else { 1 };
                 let count = (bytes.len() / size).min(left as usize);
                 let (values, later) = self.pass(bytes, count * size);
@@ -172,13 +171,13 @@ impl Grid {
         Ok(())
     }
 
-    /// Goes on by `count` bytes, of those that are there; returns them and the others.
+    /// Consumes up to `count` bytes; returns them and the rest.
     fn pass<'a>(&mut self, bytes: &'a [u8], count: usize) -> (&'a [u8], &'a [u8]) {
         self.at += count as u64;
         bytes.split_at_checked(count).unwrap_or((bytes, &[]))
     }
 
-    /// Stores the next values of a row, given by all their bytes.
+    /// Stores the next values of a row from their bytes.
     fn put(&mut self, bytes: &[u8]) -> Result<(), DomainError> {
         let Place { nx, ny, levels, begin, level_bytes, row_bytes, cell_bytes, .. } = self.place;
         for value in bytes.chunks_exact(self.size.into()) {

@@ -1,12 +1,11 @@
-//! Fields of NetCDF files: which variable, which axes, which values are missing; each against the cells that
-//! were written.
+//! Tests of NetCDF fields: choice of variable and axes, and missing values, each checked against the cells written.
 
 use super::*;
 use crate::domain::DomainReader;
 use crate::netcdf::{Attribute, Dimension, Type, Variable, Version};
 use proptest::prelude::*;
 
-/// A file in the making.
+/// Builds a NetCDF file for a test.
 struct File {
     header: Header,
     /// The values of each variable, big-endian, all records one after another.
@@ -34,7 +33,7 @@ impl File {
         self
     }
 
-    /// An attribute of the last variable.
+    /// Adds an attribute to the last variable.
     fn attribute(mut self, name: &str, kind: Type, values: &[f64]) -> Self {
         let attribute = Attribute { name: name.to_owned(), kind, bytes: encode(kind, values) };
         self.header.variables.last_mut().unwrap().attributes.push(attribute);
@@ -179,7 +178,7 @@ fn packed_values_are_unpacked_after_missing_ones_are_found() {
     assert_eq!(mask(&unsigned, ""), "101 111");
 }
 
-/// Heights and depths do not tell which of them is computed.
+/// With both heights and depths it is unclear which cells are computed.
 #[test]
 fn both_signs_need_a_condition() {
     let heights = File::new(Version::Classic, &YX)

@@ -7,7 +7,7 @@ use super::cells::{Cells, Value};
 use super::foreign::foreign;
 use super::{Condition, Domain, DomainError, Meaning, check_sides};
 
-/// Refuses files that do not begin as these formats do.
+/// Rejects files that do not start with a PBM or PGM magic number.
 pub(super) fn check_magic(begin: &[u8]) -> Result<(), DomainError> {
     match begin {
         [] => Err(DomainError::NoBytes),
@@ -195,7 +195,7 @@ enum Number {
     Overflow,
 }
 
-/// A position in the text.
+/// A cursor over the text of a netpbm file.
 struct Scanner<'a> {
     bytes: &'a [u8],
     at: usize,
@@ -269,7 +269,7 @@ impl<'a> Scanner<'a> {
         let nx = self.header_number("width")?;
         let ny = self.header_number("height")?;
         check_sides(nx, ny)?;
-        // `check_sides` has limited them.
+        // `check_sides` guarantees that both fit.
         Ok((nx as u32, ny as u32))
     }
 

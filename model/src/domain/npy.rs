@@ -8,7 +8,7 @@ use super::selection::Condition;
 use super::{Domain, DomainError, Meaning, check_sides};
 use crate::npy::{Descr, FIRST_BYTES, Header, HeaderError, Kind, dictionary_bytes, prefix_bytes};
 
-/// Reads a file piece by piece.
+/// Streaming decoder for an `.npy` file.
 #[derive(Debug)]
 pub(super) struct Decoder {
     meaning: Meaning,
@@ -70,7 +70,7 @@ impl Decoder {
         let descr = Descr::parse(&descr_text).ok_or(HeaderError::Type(descr_text))?;
         let [rows, columns] = sides(&shape)[..] else { return Err(DomainError::Axes { axes: shape.len() }) };
         check_sides(columns, rows)?;
-        // `check_sides` has limited them.
+        // `check_sides` guarantees that both fit.
         let (nx, ny) = (columns as u32, rows as u32);
         let cells = u64::from(nx) * u64::from(ny);
         let expected = cells.checked_mul(u64::from(descr.bytes)).ok_or(HeaderError::Shape)?;
@@ -119,7 +119,7 @@ struct Grid {
     /// Position of the next value; after the last, y is ny, or in Fortran order x is nx.
     x: u32,
     y: u32,
-    /// The first bytes of a value that continues in the next piece.
+    /// The first bytes of a value that continues in the next chunk.
     cut: Vec<u8>,
 }
 
@@ -171,7 +171,7 @@ impl Grid {
         bytes.get(eights.len() * 8..).unwrap_or_default()
     }
 
-    /// Stores the next value, given by all its bytes.
+    /// Stores the next value from its bytes.
     fn put(&mut self, bytes: &[u8]) -> Result<(), DomainError> {
         let (x, y) = (self.x, self.y);
         if x >= self.nx || y >= self.ny {

@@ -173,7 +173,7 @@ fn every_fault_names_its_cell_or_its_place() {
     assert!(message(b"\x93NUMP", Meaning::AsFound).starts_with("no known format"));
 }
 
-/// A small field, a type that can represent it, and the length of the pieces.
+/// A small field, a type that can represent it, and a chunk size.
 fn fields() -> impl Strategy<Value = (u32, u32, Vec<i64>, &'static str, bool, usize)> {
     let types =
         ["|u1", "|i1", "<u2", ">u2", "<i2", ">i2", "<u4", ">u4", "<i4", ">i4", "<u8", ">u8", "<i8", ">i8"];
@@ -223,7 +223,7 @@ proptest! {
         }
     }
 
-    /// Any bytes give an answer or an error, never a panic.
+    /// Arbitrary input yields a domain or an error, never a panic.
     #[test]
     fn no_bytes_make_it_panic(at in 0usize..90, byte: u8, cut in 0usize..100) {
         let mut bytes = file(1, "<u2", true, "(3, 2)", &[1; 12]);

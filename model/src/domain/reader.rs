@@ -1,13 +1,13 @@
-//! Reads a domain's file piece by piece: a mask of a billion truth values needs memory only for its bits.
+//! Reads a domain's file in chunks: a mask of a billion booleans needs memory only for its bits.
 
 use super::{Domain, DomainError, Meaning, Selection, esri, netcdf, netpbm, npy};
 use crate::netcdf::MAGIC as NETCDF;
 use crate::npy::MAGIC as NPY;
 
-/// So many bytes determine the format.
+/// Number of leading bytes that determine the format.
 const BEGIN_BYTES: usize = 32;
 
-/// Builds a domain from the pieces of a file.
+/// Builds a domain from the chunks of a file.
 #[derive(Debug)]
 pub struct DomainReader {
     meaning: Meaning,
@@ -28,7 +28,7 @@ enum State {
 }
 
 impl DomainReader {
-    /// For a file of `len_bytes`, the total of all pieces: it is compared with the header before anything is
+    /// Creates a reader for a file of `len_bytes` in total. That length is compared with the header before anything is
     /// allocated.
     #[must_use]
     pub fn new(meaning: Meaning, selection: Selection, len_bytes: u64) -> Self {
@@ -38,7 +38,7 @@ impl DomainReader {
     /// Processes the next bytes.
     ///
     /// # Errors
-    /// The first fault that can be detected so far.
+    /// The first error that can be detected so far.
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), DomainError> {
         match &mut self.state {
             State::Begin(begin) => {
@@ -64,7 +64,7 @@ impl DomainReader {
     /// Returns the domain, after the last bytes, and the selection completed by the name of the variable.
     ///
     /// # Errors
-    /// Faults in the file as a whole.
+    /// Errors that concern the file as a whole.
     pub fn finish(mut self) -> Result<(Domain, Selection), DomainError> {
         if let State::Begin(_) = self.state {
             self.begin()?;
@@ -79,7 +79,6 @@ impl DomainReader {
         Ok((domain, self.selection))
     }
 
-    /// Determines the format from the first bytes.
     fn begin(&mut self) -> Result<(), DomainError> {
         let State::Begin(begin) = &mut self.state else { return Ok(()) };
         let begin = std::mem::take(begin);

@@ -1,11 +1,12 @@
-//! What of a file is its domain: a variable, one index of each further axis, and the condition that effective
-//! cells meet. As text it is `VARIABLE[INDEX,…]:CONDITION`, and each part may be missing.
+//! Selects the domain within a file: a variable, one index on each extra axis, and the condition that effective cells
+//! meet. As text it is `VARIABLE[INDEX,…]:CONDITION`; each part is optional.
 
 use crate::shown::shown;
 use std::fmt;
 use thiserror::Error;
 
-/// The default takes the only variable there is, and the file's own notion of effective cells.
+/// The part of a file that is the domain. The default takes the file's only variable and its own notion of effective
+/// cells.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Selection {
     pub variable: Option<String>,
@@ -17,7 +18,7 @@ pub struct Selection {
 /// Which cells are effective. No missing value ever meets a condition.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Condition {
-    /// Those with a value.
+    /// Cells whose value is not missing.
     Valid,
     Compared(Comparison, f64),
 }
@@ -32,7 +33,7 @@ pub enum Comparison {
     Greater,
 }
 
-/// Signs and what they mean; a sign comes before those that it begins with.
+/// The comparison operators; each comes before any that is its prefix.
 const SIGNS: [(&str, Comparison); 7] = [
     ("<=", Comparison::LessOrEqual),
     (">=", Comparison::GreaterOrEqual),
@@ -44,7 +45,7 @@ const SIGNS: [(&str, Comparison); 7] = [
 ];
 const VALID: &str = "valid";
 
-/// Why a text selects nothing.
+/// Why a selection is invalid.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum SelectionError {
     /// A shell takes an unquoted `>0` as a redirection.
@@ -75,7 +76,7 @@ impl Selection {
     }
 }
 
-/// A name's part before `[INDEX,…]`, and the indices.
+/// Splits `NAME[INDEX,…]` into name and indices.
 fn indexed(name: &str) -> Option<(&str, Vec<u64>)> {
     let (variable, indices) = name.strip_suffix(']')?.rsplit_once('[')?;
     let index = |text: &str| {
@@ -87,7 +88,7 @@ fn indexed(name: &str) -> Option<(&str, Vec<u64>)> {
 }
 
 impl Condition {
-    /// `None` for a text that does not begin like a condition.
+    /// Parses a condition; `None` if the text does not start like one.
     fn parse(text: &str) -> Result<Option<Self>, SelectionError> {
         let text = text.trim();
         if text == VALID {
@@ -103,7 +104,7 @@ impl Condition {
         }
     }
 
-    /// Whether a value that is not missing meets it.
+    /// Whether a non-missing value meets the condition.
     #[must_use]
     pub fn holds(self, value: f64) -> bool {
         match self {
@@ -117,7 +118,7 @@ impl Condition {
         }
     }
 
-    /// For values of 32 bits: 0.1 in a file is `=0.1`.
+    /// Rounds the limit to 32 bits, so that a single-precision 0.1 in a file matches `=0.1`.
     #[must_use]
     pub fn in_single_precision(self) -> Self {
         match self {

@@ -18,18 +18,17 @@ pub(super) struct Place {
     pub begin: u64,
     pub row_bytes: u64,
     pub cell_bytes: u64,
-    /// The dimension of levels, if the variable has them; without, there is one.
+    /// The dimension of levels, if any; without it there is a single level.
     pub level_axis: Option<usize>,
     pub levels: u64,
     pub level_bytes: u64,
 }
 
-/// An axis of a variable.
 pub(super) struct Axis<'a> {
     pub dimension: usize,
     name: &'a str,
     pub length: u64,
-    /// The distance of two neighbours in the file.
+    /// Distance in the file between adjacent values on this axis.
     pub bytes: u64,
 }
 
@@ -64,7 +63,7 @@ pub(super) fn find<'a>(header: &'a Header, name: Option<&str>) -> Result<&'a Var
     }
 }
 
-/// The names that attributes refer to: coordinates, bounds and sizes of cells, which are no fields.
+/// Names of variables that attributes refer to: coordinates, bounds and cell sizes, which are not fields.
 fn names_in_attributes(header: &Header) -> BTreeSet<String> {
     const POINTERS: [&str; 6] =
         ["coordinates", "bounds", "climatology", "cell_measures", "grid_mapping", "ancillary_variables"];
@@ -113,7 +112,7 @@ pub fn level_axis<'a>(header: &'a Header, selection: &Selection) -> Option<&'a s
     header.dimensions.get(axis).map(|dimension| dimension.name.as_str())
 }
 
-/// The axes that the selection's indices leave, and the position of the first value there.
+/// Returns the axes that remain after the selection's indices, and the file offset of the first value.
 pub(super) fn selected<'a>(
     header: &'a Header,
     variable: &'a Variable,
@@ -137,8 +136,8 @@ pub(super) fn selected<'a>(
     Ok((axes, begin))
 }
 
-/// Finds the grid in a variable. Indices fix its first axes; of the others those of length 1 are dropped, and
-/// two must be left, or with levels three.
+/// Locates the grid in a variable. Indices fix the first axes. Of the others, those of length 1 are dropped; two must
+/// remain, or three with levels.
 pub(super) fn place(
     header: &Header,
     variable: &Variable,
@@ -166,7 +165,7 @@ pub(super) fn place(
     };
     check_sides(columns.length, rows.length)?;
     Ok(Place {
-        // `check_sides` has limited them.
+        // `check_sides` guarantees that both fit.
         nx: columns.length as u32,
         ny: rows.length as u32,
         axes: [rows.dimension, columns.dimension],

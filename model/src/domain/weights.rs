@@ -35,8 +35,8 @@ impl Weights {
         self.try_set(at, self.get(at).saturating_add(1))
     }
 
-    /// Replaces the weights by amounts from 0 on, scaled by a power of ten and rounded: the largest has at least
-    /// four digits, and none above 0 becomes 0.
+    /// Replaces the weights by non-negative `amounts`, scaled by a power of ten and rounded: the largest has at least
+    /// four digits, and no positive amount becomes 0.
     pub(super) fn try_scale(&mut self, amounts: &[f32]) -> Result<(), DomainError> {
         let most = f64::from(amounts.iter().copied().fold(0.0, f32::max));
         let mut scale = 1.0;
@@ -95,7 +95,7 @@ impl Weights {
     }
 }
 
-/// An error when there is not enough memory.
+/// Allocates `count` zeros; an error when there is not enough memory.
 pub(super) fn zeros<T: Default + Clone>(count: u64) -> Result<Vec<T>, DomainError> {
     let none = DomainError::Memory { bytes: count.saturating_mul(size_of::<T>() as u64) };
     let count = usize::try_from(count).unwrap_or(usize::MAX);

@@ -9,7 +9,7 @@ use crate::codec::{DecodeError, Reader, Writer};
 const INDEX_MAX: u32 = u32::MAX - 1;
 const VARIABLE: &str = "DC_ARRAY_TASK_ID=";
 
-/// A set of indices; never empty.
+/// The task indices of a job array; never empty.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Array {
     /// In rising order, without overlap.
@@ -53,7 +53,7 @@ impl Range {
 }
 
 impl Array {
-    /// Reads `N`, `FIRST-LAST` and `FIRST-LAST:STEP`, with commas between, in any order, also in brackets.
+    /// Parses comma-separated `N`, `FIRST-LAST` and `FIRST-LAST:STEP`, in any order, optionally in brackets.
     pub fn parse(text: &str) -> Result<Self, ArrayError> {
         let text = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')).unwrap_or(text);
         let number = |word: &str| word.trim().parse().map_err(|_| ArrayError::Form);
@@ -133,7 +133,7 @@ impl Array {
         Some(range.first + (subtask.0 - range.before) * range.step)
     }
 
-    /// The number of smaller indices.
+    /// The number of indices below `index`.
     #[must_use]
     pub fn below(&self, index: u32) -> u32 {
         let range = self.ranges.get(self.ranges.partition_point(|range| range.last < index));
@@ -147,13 +147,13 @@ impl Array {
         Some(SubtaskId(self.below(index))).filter(|subtask| self.index(*subtask) == Some(index))
     }
 
-    /// The entry of a launch's arguments that gives a task its index.
+    /// The launch argument entry that sets the task's `DC_ARRAY_TASK_ID`.
     #[must_use]
     pub fn entry(&self, subtask: SubtaskId) -> Option<Vec<u8>> {
         Some([&[VARIABLE_MARK], format!("{VARIABLE}{}", self.index(subtask)?).as_bytes()].concat())
     }
 
-    /// Reads an [`Array::entry`].
+    /// Parses the index from an [`Array::task_id_entry`].
     #[must_use]
     pub fn index_in(entry: &[u8]) -> Option<u32> {
         let Entry::Variable(variable) = entry.into() else { return None };

@@ -14,7 +14,7 @@ const SOCKET: u8 = 4;
 const THREAD: u8 = 5;
 const FIXED: u8 = 6;
 
-/// The byte among the options; 0: no binding was requested, or the section contains it.
+/// Encodes a binding as the byte in the options section; 0 if none was requested or it needs its own section.
 pub(super) fn word_of_options(bind: Option<&Bind>) -> u8 {
     match bind {
         Some(Bind::Core) => CORE,
@@ -34,7 +34,7 @@ pub(super) fn bind_of_options(word: u8) -> Result<Option<Bind>, DecodeError> {
     })
 }
 
-/// Writes the section, if it is needed.
+/// Writes the binding's section, if one is needed.
 pub(super) fn put(w: &mut Writer, options: &JobOptions) {
     let word = match &options.bind {
         Some(Bind::Socket) => SOCKET,

@@ -1,4 +1,4 @@
-//! The content of a domain's blocks, stored so that a later run can tell which of them were edited.
+//! Hashes of a domain's blocks, stored so that a later run can detect which blocks were edited.
 
 use super::JobRecord;
 use crate::codec::{DecodeError, Reader, Writer};

@@ -66,7 +66,7 @@ const HAS_NAME: u8 = 1;
 const HAS_BLOCK: u8 = 2;
 const HAS_ARGS: u8 = 4;
 
-/// Which parts of long lists are decoded. The rest is skipped, so that a million arguments allocate nothing.
+/// How much of a job record's long lists is decoded. The rest is skipped, so that a million arguments allocate nothing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Lists {
     All,
@@ -76,8 +76,8 @@ pub enum Lists {
 }
 
 impl JobRecord {
-    /// The payload of the record's file, with `head_bytes` of free space before it, so that a long one need
-    /// not be copied.
+    /// Encodes the payload of the record's file after `head_bytes` of free space, so that a long payload need not be
+    /// copied.
     #[must_use]
     pub fn encode_behind(&self, head_bytes: usize) -> Vec<u8> {
         encode_behind(self, head_bytes)
@@ -86,12 +86,12 @@ impl JobRecord {
     /// Reads the payload of a record's file.
     ///
     /// # Errors
-    /// When it is damaged, or has an unknown section.
+    /// The payload is damaged, or has an unknown section.
     pub fn decode(uuid: JobUuid, payload: &[u8], lists: Lists) -> Result<Self, DecodeError> {
         decode(uuid, payload, lists)
     }
 
-    /// The name in such a payload; nothing behind it is read.
+    /// Reads only the job's name from an encoded payload.
     #[must_use]
     pub fn name_in(payload: &[u8]) -> Option<String> {
         let mut r = Reader::new(payload);

@@ -11,8 +11,8 @@ use std::path::Path;
 pub const OPENMP: [&str; 3] = ["OMP_NUM_THREADS", "OMP_PLACES", "OMP_PROC_BIND"];
 
 impl Hello {
-    /// For a starter whose directory of the job is `spool`. Assumes that it is not the job's first
-    /// (`streams.fresh`) and runs with the job's limits already (`limits`); the caller may change both.
+    /// Builds the message for a starter whose job directory is `spool`. Assumes that the starter is not the job's first
+    /// (`streams.is_first_open`) and already runs with the job's limits (`limits`); the caller may change both.
     #[must_use]
     pub fn of(record: &JobRecord, spool: &Path, inputs: &RunInputs) -> Self {
         let options = &record.options;
@@ -61,7 +61,7 @@ impl Hello {
         }
     }
 
-    /// The environment that all ranks share: `env`, and the variables that tell them of `options` and `broadcast_dir`.
+    /// The environment that all ranks share: `env`, plus the variables that encode `options` and `broadcast_dir`.
     #[must_use]
     pub fn variables(&self) -> Vec<Vec<u8>> {
         self.options.in_hello(&self.env, self.broadcast_dir.as_deref()).into_iter().map(Into::into).collect()
@@ -109,7 +109,7 @@ impl JobRecord {
         outputs.chain(input).filter_map(|text| Pattern::parse(text).ok()).any(|pattern| pattern.has_user())
     }
 
-    /// Whether the job's environment sets a variable of [`OPENMP`].
+    /// Whether the job's environment sets one of [`OPENMP_VARIABLES`].
     fn sets_openmp(&self) -> bool {
         let sets = |var: &[u8]| OPENMP.iter().any(|name| var.starts_with(&[name.as_bytes(), b"="].concat()));
         self.env.iter().any(|var| sets(var))
@@ -162,7 +162,7 @@ mod tests {
         (frame, *hello)
     }
 
-    /// Whether these entries stand in the bytes as a list.
+    /// Whether `bytes` contains these entries encoded as a list.
     fn has_list(bytes: &[u8], entries: &[&str]) -> bool {
         let mut w = crate::codec::Writer::new();
         w.u32(entries.len() as u32);

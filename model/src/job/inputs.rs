@@ -1,10 +1,10 @@
 //! Inputs of a run that are not in the job record, because they belong to the process that starts or submits
 //! the job. A scheduler receives and stores them with the record, in this encoding.
 //!
-//! Bytes, little-endian: version u16 = 3; stdin ([`Source`]); user (length u32, bytes); a launcher or none
+//! Encoding, little-endian: version u16 = 3; stdin ([`StdinSource`]); user (length u32, bytes); a launcher or none
 //! (u8): family u8, path (length u32, bytes), timeout_ms u64, verbose u8; since_ns u64; directory (length u32, bytes);
-//! notify (length u32, bytes); saved_permille u32. Version 2 ends after since_ns, and has
-//! grace_ms u64, unbuffered u8, label u8 and openmp u8 before stdin, which repeat the record.
+//! notify (length u32, bytes); saved_permille u32. Version 2 ends after since_ns, and has grace_ms u64, unbuffered u8,
+//! label u8 and openmp u8 before stdin, which repeat the record.
 
 use super::Source;
 use crate::codec::{Absent, DecodeError, Format, Layout, Reader, Writer};
@@ -18,15 +18,15 @@ const VERSION_2: u16 = 2;
 pub struct RunInputs {
     /// Where the ranks' standard input comes from.
     pub stdin: Source,
-    /// The user's name, if a file name pattern contains it ([`super::JobRecord::names_user`]); else empty.
+    /// The user's name, if a file name pattern contains it ([`super::JobRecord::needs_user_name`]); else empty.
     pub user: Vec<u8>,
     /// The launcher of an MPI job's ranks.
     pub launcher: Option<GangLauncher>,
     /// Output files last written before this time are an earlier job's
     /// ([`StreamPlan::since_ns`](crate::wire::StreamPlan::since_ns)); 0: no file is.
     pub since_ns: u64,
-    /// The job's directory, where all nodes see it: they keep its checkpoints and results there. Empty: each node
-    /// has one of its own.
+    /// The job's directory on a shared file system, where all nodes keep its checkpoints and results. Empty: each node
+    /// has its own.
     pub directory: Vec<u8>,
     /// The shell command that the scheduler submits at the job's end; empty: none.
     pub notify: Vec<u8>,

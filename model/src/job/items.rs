@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Items {
-    /// The absolute path of their file; `None`: dcrun's standard input.
+    /// Absolute path of the items' file; `None`: dcrun's standard input.
     pub input: Option<PathBuf>,
     /// The absolute path of the file for the answers; `None`: dcrun's standard output.
     pub output: Option<PathBuf>,
@@ -14,7 +14,7 @@ pub struct Items {
     pub is_unordered: bool,
     /// Whether answers are logged in the job's directory.
     pub is_logged: bool,
-    /// An item is set aside when it has killed a worker this often.
+    /// An item is set aside once it has killed a worker this many times.
     pub deaths_max: u32,
 }
 

@@ -1,6 +1,5 @@
-//! The job record: the only description of a job, written when it begins. The core's
-//! decisions, the starter's orders and the displayed information derive from it. dc-spool writes it to a
-//! file.
+//! The job record: the only description of a job, written when it starts. The core's decisions, the starter's orders
+//! and the displayed information derive from it. dc-spool writes it to a file.
 
 mod array;
 mod binding;

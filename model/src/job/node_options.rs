@@ -20,7 +20,8 @@ const BROADCAST_DIR: &str = "DC_BCAST_DIR=";
 /// The first variable that a starter's first message adds to those of the job record.
 const JOB_NAME: &str = "DC_JOB_NAME=";
 
-/// Copied as a whole from the job record to dcd and the starter. Ranks see each but `mpi` and the last two as a variable (dc-kernel(7)).
+/// Options that are copied as a whole from the job record to dcd and the starter. Ranks see each as a variable, except
+/// `mpi` and the last two (dc-kernel(7)).
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct NodeOptions {
     /// Whether ranks get other launchers' variables too.
@@ -29,14 +30,14 @@ pub struct NodeOptions {
     pub mpi_time: bool,
     /// The files that each node needs (`--bcast`).
     pub broadcast: Vec<JobFile>,
-    /// The number of the job that this one goes on from.
+    /// The number of the job that this one resumes.
     pub resumed_job: Option<u64>,
     pub mpi: NodeMpi,
     /// `None`: output files are truncated once in the job's life.
     pub open_mode: Option<OpenMode>,
     /// Whether ranks get only the first hardware thread of each core.
     pub one_thread: bool,
-    /// Whether the kernel is a worker for items: each rank is then a keeper, which starts it.
+    /// Whether the kernel is a worker for items: each rank is then a supervisor that starts it.
     pub has_items: bool,
     /// [`super::FailurePolicy::protects_files`], in a starter's first message only.
     pub protects_files: bool,
@@ -44,7 +45,7 @@ pub struct NodeOptions {
     pub watches_launchers: bool,
 }
 
-/// `--open-mode`.
+/// How output files are opened (`--open-mode`).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum OpenMode {
     /// Output files are never truncated.
@@ -62,7 +63,7 @@ impl OpenMode {
         }
     }
 
-    /// Reads a word or its beginning.
+    /// Parses a keyword or a prefix of one.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let text = text.to_ascii_lowercase();
@@ -77,7 +78,7 @@ impl OpenMode {
 pub enum NodeMpi {
     #[default]
     Nothing,
-    /// The ranks are plain and several: the user is told if they load an MPI.
+    /// Several ranks that are not a gang: the user is warned if they load an MPI library.
     Unexpected,
     /// An MPI job whose spawned processes may share cores.
     Oversubscribed,

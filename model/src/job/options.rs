@@ -19,11 +19,12 @@ options! {
         ranks: u32 = 1;
         /// The fewest ranks that an MPI job may run on, if their number may change; then `ranks` is the most.
         ranks_min: Option<u32> = None, section 0x78 "ranks-min" Present<Positive>;
-        /// Whether it is a step of a script: a gang that runs once, and whose ranks may fail singly (`keep_going`).
+        /// Whether the job is a step of a script: a gang that runs once, and whose ranks may fail individually
+        /// (`keep_going`).
         is_step: bool = false, section 0x7c "step" Stored;
         /// The indices of the subtasks, if they are the tasks of an array.
         array: Option<Array> = None, section 0x80 "array" Present<Stored>;
-        /// The items that its subtasks answer, if these are workers.
+        /// Set if the subtasks are workers that answer items.
         items: Option<Items> = None, section 0x90 "items" Present<Stored>;
         /// Cores of a subtask, unless its line in the list sets another number.
         cores: u32 = 1;
@@ -35,7 +36,7 @@ options! {
         bind_verbose: bool = false;
         /// How ranks are spread over the NUMA domains.
         distribution: Distribution = Distribution::Cost, section 0x32 "distribution" Stored;
-        /// Each subtask's time in ns as earlier runs predict it, if that orders and places them instead of cells.
+        /// Each subtask's predicted time in ns, from earlier runs, if it replaces cells for ordering and placement.
         expected_ns: Vec<u64> = Vec::new(), section 0x8010 "expected" Stored;
         /// Whether ranks may share cores.
         oversubscribe: bool = false;
@@ -66,7 +67,7 @@ options! {
         restarts: u32 = 3;
         /// Which failures lead to a restart.
         restart_on: RestartOn = RestartOn::default(), section 0x20 "restart-on" Stored;
-        /// Whether the other subtasks continue after one has failed for good.
+        /// Whether the other subtasks continue after one has failed permanently.
         keep_going: bool = false;
         /// The signal that ranks get before the time limit.
         warning: Option<Warning> = None, section 0x21 "warning" Present<Stored>;
@@ -76,7 +77,7 @@ options! {
         /// Whether the kernel is an MPI program that is not known to use dc, and the user has not asked for restarts: it is
         /// not run again after an attempt that may have written files.
         protects_files: bool = false, section 0x8020 "protects-files" Stored;
-        /// Whether the same holds once a node has seen the kernel start an MPI's launcher.
+        /// Whether `protects_files` also applies once a node has seen the kernel start an MPI launcher.
         protects_launched_mpi: bool = false, section 0x8021 "protects-launched-mpi" Stored;
     }
 }
@@ -108,7 +109,7 @@ fn has_signal(warning: &Warning) -> bool {
     warning.signal != 0
 }
 
-/// The factors by which memory and time grow after they were too little, in thousandths.
+/// The factors, in thousandths, by which memory and time requests grow after an attempt ran out of them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Growth {
     pub mem_permille: u32,
@@ -116,7 +117,7 @@ pub struct Growth {
 }
 
 impl Growth {
-    /// Whether it is 1, or large enough to reach a node's memory in few attempts.
+    /// Whether a factor is 1, or large enough to reach a node's memory in a few attempts.
     #[must_use]
     pub fn is_factor(permille: u32) -> bool {
         matches!(permille, 1000 | 1100..=100_000)
@@ -147,7 +148,6 @@ pub struct Warning {
 /// A file that results are merged into.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MergeTarget {
-    /// How they are combined.
     pub kind: MergeKind,
     /// The absolute path of the file; if [`MergeKind::is_command`], the command.
     pub path: PathBuf,
@@ -216,7 +216,7 @@ impl MergeKind {
         matches!(self, Self::Sum | Self::Mean | Self::Min | Self::Max)
     }
 
-    /// Whether the first version of the record has this kind.
+    /// Whether this kind existed in the first version of the job record.
     pub(super) fn is_first(self) -> bool {
         matches!(self, Self::Concat | Self::Grid)
     }

@@ -7,16 +7,16 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-/// A job, as its record keeps it.
+/// The stored description of a job.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct JobRecord {
-    /// Its name in every file.
+    /// The job's UUID, which identifies it in all files.
     pub uuid: JobUuid,
     pub name: String,
     /// The kernel's file: absolute path and content.
     pub kernel: FileIdentity,
-    /// What ranks run besides it: the program of an interpreter or a wrapper, such as m.py in `python3 m.py`, and
-    /// the other programs of an MPI job.
+    /// Other files that ranks run: the program of an interpreter or a wrapper, such as m.py in `python3 m.py`, and the
+    /// other programs of an MPI job.
     pub programs: Vec<FileIdentity>,
     /// The kernel's arguments, from argv\[0\] on.
     pub argv: Vec<Vec<u8>>,
@@ -56,20 +56,20 @@ impl JobRecord {
 /// A domain, identified by its file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DomainIdentity {
-    /// Its absolute path and content.
+    /// The domain file's absolute path and content hash.
     pub file: FileIdentity,
     pub nx: u32,
     pub ny: u32,
     pub kind: DomainKind,
-    /// What of the file is the domain, as the text of a [`Selection`](crate::domain::Selection); empty for a file
-    /// that has nothing else.
+    /// The part of the file that is the domain, as the text of a [`DomainSelection`](crate::domain::DomainSelection);
+    /// empty if the file contains nothing else.
     pub selection: String,
     /// Present in jobs that can follow an edit of the domain.
     pub blocks: Option<super::Blocks>,
 }
 
 impl DomainIdentity {
-    /// The environment variables that describe it to ranks.
+    /// The environment variables that describe the domain to ranks.
     #[must_use]
     pub fn variables(&self, merges_grid: bool) -> Vec<(&'static str, Vec<u8>)> {
         let kind = if self.kind == DomainKind::Mask { "mask" } else { "weights" };

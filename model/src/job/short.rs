@@ -1,4 +1,4 @@
-//! Shortened job records without long lists: for ended jobs in a scheduler, and for nodes.
+//! Abridged job records without long lists: for ended jobs in a scheduler, and for nodes.
 
 use super::{DomainIdentity, JobOptions, JobRecord, NodeOptions, Subtasks};
 use crate::Subtask;
@@ -37,7 +37,7 @@ impl JobRecord {
         }
     }
 
-    /// Whether the record is shortened, so that the job cannot be run from it.
+    /// Whether the record is abridged, so that the job cannot be run from it.
     #[must_use]
     pub fn is_short(&self) -> bool {
         self.argv.is_empty()

@@ -13,14 +13,14 @@ pub enum Source {
     At {
         /// The file, absolute.
         path: Vec<u8>,
-        /// Where it begins, in bytes.
+        /// The offset to start reading at, in bytes.
         offset: u64,
-        /// The only subtask that gets it; `None`: all do.
+        /// The only subtask that gets the input; `None`: all do.
         only: Option<SubtaskId>,
     },
-    /// dcrun sends it on request.
+    /// dcrun relays its own input on request.
     Relay {
-        /// The only subtask that gets it; `None`: all do.
+        /// The only subtask that gets the input; `None`: all do.
         only: Option<SubtaskId>,
     },
 }

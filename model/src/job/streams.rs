@@ -14,7 +14,7 @@ pub struct StreamOptions {
     /// Target of standard error; `None`: dcrun's own.
     pub stderr: Option<OutputTo>,
     pub stdin: InputFrom,
-    /// The kind of dcrun's own standard input when the job began.
+    /// The kind of dcrun's own standard input when the job started.
     pub found: Found,
     /// Whether output is passed on as it is read, not line by line.
     pub unbuffered: bool,
@@ -45,7 +45,7 @@ pub enum InputFrom {
     File(Vec<u8>),
 }
 
-/// The kind of dcrun's own standard input when the job began, if ranks read it.
+/// The kind of dcrun's own standard input when the job started, if ranks read it.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum Found {
     #[default]
@@ -54,7 +54,7 @@ pub enum Found {
     Stream,
     File {
         path: PathBuf,
-        /// The offset at which reading began, in bytes.
+        /// The offset at which reading started, in bytes.
         offset: u64,
     },
 }
@@ -66,7 +66,7 @@ layouts! { Stored;
     enum Found: u8, "kind of input" { 0 => Nothing, 1 => Stream, 2 => File { path, offset } }
 }
 
-/// The tag 0 stands for `None`.
+/// Layout of an optional output target: the tag 0 encodes `None`.
 struct Target;
 layout!(Target: Option<OutputTo>, 1,
 |to, w| match to {

@@ -11,7 +11,7 @@ pub const SUBTASKS_MAX: u32 = 1 << 24;
 pub struct Subtasks {
     runs: Vec<Run>,
     len: u32,
-    /// The names of their parameters; each subtask has the values among its arguments, in this order.
+    /// The names of the subtasks' parameters; each subtask has the values among its arguments, in this order.
     parameters: Vec<Vec<u8>>,
 }
 
@@ -50,7 +50,7 @@ impl Subtasks {
         true
     }
 
-    /// From a list; `None` when it is longer than [`SUBTASKS_MAX`].
+    /// Collects subtasks; `None` if there are more than [`SUBTASKS_MAX`].
     #[must_use]
     pub fn from_list(list: impl IntoIterator<Item = Subtask>) -> Option<Self> {
         let mut subtasks = Self::new();
@@ -96,7 +96,7 @@ impl Subtasks {
         (id.0 - run.first < run.count).then_some(&run.subtask)
     }
 
-    /// All of them, by id.
+    /// Iterates over all subtasks in id order.
     pub fn iter(&self) -> impl Iterator<Item = &Subtask> {
         self.runs.iter().flat_map(|run| std::iter::repeat_n(&run.subtask, run.count as usize))
     }

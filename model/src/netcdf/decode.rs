@@ -11,7 +11,7 @@ pub(super) const DIMENSIONS: u32 = 10;
 pub(super) const VARIABLES: u32 = 11;
 pub(super) const ATTRIBUTES: u32 = 12;
 
-/// Why reading stops.
+/// Why parsing of a header stopped.
 enum Stop {
     /// The bytes end before the header does.
     More,
@@ -22,7 +22,7 @@ impl Header {
     /// Reads the header at the beginning of `bytes`; `None` if it continues beyond them.
     ///
     /// # Errors
-    /// When it is malformed, or too long.
+    /// The header is malformed, or too long.
     pub fn parse(bytes: &[u8]) -> Result<Option<Self>, HeaderError> {
         let mut reader = Reader { bytes, at: 0, is_wide: false };
         match reader.header() {
@@ -78,7 +78,7 @@ impl<'a> Reader<'a> {
         }
         let attributes = self.attributes()?;
         let kind = self.kind()?;
-        // The size of its values, which follows from type and dimensions, and overflows in large files.
+        // Skips the size of the values, which follows from type and dimensions, and overflows in large files.
         self.size()?;
         let begin = if version == Version::Classic { self.u32()?.into() } else { self.u64()? };
         Ok(Variable { name, dimensions: axes, attributes, kind, begin })
@@ -121,7 +121,7 @@ impl<'a> Reader<'a> {
         Ok(String::from_utf8_lossy(self.padded(length)?).into_owned())
     }
 
-    /// These bytes, after which there is padding to a multiple of 4.
+    /// Reads `length` bytes and skips the padding to a multiple of 4.
     fn padded(&mut self, length: u64) -> Result<&'a [u8], Stop> {
         let bytes = self.take(length)?;
         self.take(length.wrapping_neg() % 4)?;

@@ -1,4 +1,4 @@
-//! Writes a header.
+//! Encodes a NetCDF header, and assigns the file offsets of its variables.
 
 use super::decode::{ATTRIBUTES, DIMENSIONS, VARIABLES};
 use super::{Attribute, Header, MAGIC, Type, Version};
@@ -8,8 +8,8 @@ const LENGTH_MAX: u64 = i32::MAX as u64 - 3;
 const VARIABLE_BYTES_MAX: u64 = u32::MAX as u64 - 3;
 
 impl Header {
-    /// Places the values, in the oldest version that has room for them and has their types. Returns the file's length.
-    /// For a header without records.
+    /// Chooses the oldest version that supports the header's sizes and types, and assigns offsets. Returns the file's
+    /// length. For a header without records.
     pub fn settle(&mut self) -> u64 {
         let before = self.variables.split_last().map_or(&[][..], |(_, before)| before);
         let attributes = self.variables.iter().flat_map(|variable| &variable.attributes);
@@ -49,7 +49,7 @@ impl Header {
         at
     }
 
-    /// The header's bytes. Its length does not depend on the positions of the variables.
+    /// Encodes the header. The length does not depend on the variables' offsets.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut w = Writer { bytes: MAGIC.to_vec(), version: self.version };
@@ -107,8 +107,8 @@ impl Writer {
         self.bytes.resize(self.bytes.len().next_multiple_of(4), 0);
     }
 
-    /// A count, a length or an index. What has no room in 32 bits is written as their highest number, as the
-    /// format wants it for the size of large variables.
+    /// Writes a count, a length or an index. Values beyond 32 bits are written as `u32::MAX`, as the format requires
+    /// for the size of large variables.
     fn size(&mut self, size: u64) {
         match self.version {
             Version::Data64 => self.bytes.extend(size.to_be_bytes()),

@@ -11,7 +11,7 @@ mod tests;
 pub use decode::HEADER_BYTES_MAX;
 use thiserror::Error;
 
-/// The magic bytes, before the one of the version.
+/// The magic bytes, which precede the version byte.
 pub const MAGIC: &[u8; 3] = b"CDF";
 
 /// The format, which determines how wide sizes and positions are in the header.
@@ -46,7 +46,7 @@ pub enum Type {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Dimension {
     pub name: String,
-    /// 0 for the record dimension, whose length is [`Header::records`].
+    /// 0 for the record dimension, whose length is [`NetCdfHeader::records`].
     pub length: u64,
 }
 
@@ -54,18 +54,18 @@ pub struct Dimension {
 pub struct Attribute {
     pub name: String,
     pub kind: Type,
-    /// Its values, big-endian, without padding.
+    /// The attribute's values, big-endian, without padding.
     pub bytes: Vec<u8>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Variable {
     pub name: String,
-    /// Indices into [`Header::dimensions`], the slowest first.
+    /// Indices into [`NetCdfHeader::dimensions`], slowest-varying first.
     pub dimensions: Vec<usize>,
     pub attributes: Vec<Attribute>,
     pub kind: Type,
-    /// Position of its first value in the file.
+    /// File offset of the variable's first value.
     pub begin: u64,
 }
 
@@ -79,7 +79,7 @@ pub struct Header {
     pub variables: Vec<Variable>,
 }
 
-/// Why bytes are no header.
+/// Why bytes are not a valid NetCDF header.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum HeaderError {
     #[error("is of version {0} of the format; 1, 2 and 5 are read")]
@@ -105,13 +105,13 @@ impl Type {
         Self::UInt64,
     ];
 
-    /// From its number in a header, which is also that of the NetCDF library.
+    /// The type for its code in a header, which is also the NetCDF library's.
     #[must_use]
     pub fn of_number(number: u32) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| *kind as u32 == number)
     }
 
-    /// Whether CDF-1 and CDF-2 have it. GDAL does not read CDF-5.
+    /// Whether CDF-1 and CDF-2 have this type. GDAL does not read CDF-5.
     #[must_use]
     pub fn is_classic(self) -> bool {
         self as u8 <= Self::Double as u8
@@ -128,8 +128,8 @@ impl Type {
         }
     }
 
-    /// The value of cells that were never written, where a variable declares none. Bytes have none, and floats the
-    /// nearest value of theirs.
+    /// The value of cells that were never written, if a variable declares no fill value. Byte types have none; float
+    /// types use their nearest value.
     #[must_use]
     pub fn default_fill(self) -> Option<i128> {
         match self {
@@ -144,7 +144,7 @@ impl Type {
         }
     }
 
-    /// The unsigned type of the same length; a type that has none stays.
+    /// The unsigned type of the same size, or `self` if there is none.
     #[must_use]
     pub fn unsigned(self) -> Self {
         match self {
@@ -156,7 +156,7 @@ impl Type {
         }
     }
 
-    /// Decodes a value, given by all its bytes. Numbers of 64 bits are rounded.
+    /// Decodes one value from its bytes. 64-bit integers are rounded.
     #[must_use]
     pub fn number(self, bytes: &[u8]) -> f64 {
         // Faster than a loop over so few bytes.
@@ -217,7 +217,6 @@ impl Variable {
         text.trim_end_matches('\0').to_owned()
     }
 
-    /// Returns an attribute by its name.
     #[must_use]
     pub fn attribute(&self, name: &str) -> Option<&Attribute> {
         self.attributes.iter().find(|attribute| attribute.name == name)
@@ -241,7 +240,7 @@ impl Header {
         self.variables.iter().find(|variable| variable.name == name)
     }
 
-    /// If the number of records is not stated, takes as many as a file of `len_bytes` has room for.
+    /// If the header does not state the number of records, derives it from a file length of `len_bytes`.
     pub fn count_records(&mut self, len_bytes: u64) {
         let begins = self.variables.iter().filter(|variable| self.is_record(variable)).map(|v| v.begin);
         let bytes = len_bytes.saturating_sub(begins.min().unwrap_or(len_bytes));
@@ -270,8 +269,8 @@ impl Header {
         lengths.fold(variable.kind.bytes().into(), |bytes: u64, at| bytes.saturating_mul(self.length(*at)))
     }
 
-    /// The distance of two records: the values of all variables that have records, each padded to 4 bytes
-    /// unless there is only one such variable.
+    /// The stride between records: the values of all record variables, each padded to 4 bytes unless there is only one
+    /// such variable.
     #[must_use]
     pub fn record_bytes(&self) -> u64 {
         let mut each = self.variables.iter().filter(|variable| self.is_record(variable));

@@ -1,4 +1,4 @@
-//! Headers byte by byte, there and back, and cut at every place.
+//! Tests of NetCDF headers: exact bytes, round trips, and truncation at every position.
 
 use super::*;
 
@@ -108,7 +108,7 @@ fn numbers_of_each_type() {
     assert_eq!(Type::Double.number(&(-0.1f64).to_be_bytes()), -0.1);
 }
 
-/// The oldest version whose limits hold, so that the most programs read the file.
+/// The oldest sufficient version is chosen, so that as many programs as possible can read the file.
 #[test]
 fn the_version_follows_from_sizes_and_types() {
     let version = |rows: u64, kind: Type, has_large: bool| {

@@ -26,7 +26,7 @@ impl FrameBuffer {
     /// The next whole frame: its kind and body.
     ///
     /// # Errors
-    /// When its length is 0 or above [`FRAME_BYTES_MAX`]: the stream is invalid from there on.
+    /// The frame's length is 0 or above [`FRAME_BYTES_MAX`]: the stream is invalid from there on.
     pub fn next_frame(&mut self) -> Result<Option<(u8, &[u8])>, DecodeError> {
         let rest = &self.bytes[self.start..];
         let Some((head, body)) = rest.split_at_checked(4) else { return Ok(None) };

@@ -14,32 +14,33 @@ pub struct Usage {
     pub kept_ns: u64,
     /// The time since the attempt's end, in a report that is repeated.
     pub age_ns: u64,
-    /// How long it was paused; its run time is without that.
+    /// Time spent paused, which the run time excludes.
     pub paused_ns: u64,
     /// For a rank of a gang: its time outside MPI.
     pub worked_ns: u64,
-    /// Only of a job that protects its files.
+    /// Set only for a job that protects its files.
     pub footprint: FileFootprint,
 }
 
 /// Whether a second run of an attempt's program from its start could destroy files.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum FileFootprint {
-    /// It has written files, or that is not known.
+    /// The attempt has written files, or that is unknown.
     #[default]
     MayHaveWritten = 0,
-    /// It has written none. In a gang this counts only if all subtasks say so: a node's last one answers for the node.
+    /// The attempt has written no files. In a gang this counts only if all subtasks report it: a node's last subtask
+    /// answers for the node.
     NoFiles = 1,
-    /// It uses dc's library, or reports progress by dcspool. The rank of a gang so expects restarts.
+    /// The attempt uses dc's library, or reports progress through dcspool. A gang's rank that does so expects restarts.
     UsesDc = 2,
-    /// It has started an MPI's launcher, and may have written files.
+    /// The attempt has started an MPI launcher, and may have written files.
     LaunchedMpi = 3,
-    /// It has written a checkpoint, and so expects restarts.
+    /// The attempt has written a checkpoint, and so expects restarts.
     Checkpointed = 4,
 }
 
 impl FileFootprint {
-    /// That of an attempt that has opened its progress slot.
+    /// The footprint of an attempt that has opened its progress slot.
     #[must_use]
     pub fn of_slot(checkpoints: u32) -> Self {
         if checkpoints > 0 { Self::Checkpointed } else { Self::UsesDc }
@@ -47,7 +48,7 @@ impl FileFootprint {
 }
 
 impl Usage {
-    /// It comes last in a message.
+    /// Encodes the usage, which must come last in a message.
     pub fn encode(self, w: &mut Writer) {
         Wire::put(&self, w);
     }
@@ -67,16 +68,16 @@ pub enum FromStarter {
         subtask: SubtaskId,
         attempt: Attempt,
         pid: u32,
-        /// The checkpoint it was told to resume from.
+        /// The checkpoint that the attempt was asked to resume from.
         from: Option<Restart>,
     },
-    /// The attempt's process has ended, and its result is being written to disk; `Ended` follows. Its lane
-    /// and cores are free.
+    /// The attempt's process has ended, and its result is being written to disk; `Ended` follows. The rank's slot and
+    /// cores are free.
     Vacated {
         subtask: SubtaskId,
         attempt: Attempt,
-        /// Instead, the process waits in `dc_next` and keeps its lane and cores: it asks for a follower, or for
-        /// [`super::ToStarter::Dismiss`]. If a daemon drops this flag, the process is dismissed by a timer.
+        /// The process has not ended but waits in `dc_next`, keeping its slot and cores. It expects a next attempt, or
+        /// [`super::ToStarter::Dismiss`]. If a daemon drops this flag, a timer dismisses the process.
         stays: bool,
     },
     /// The attempt ended, and its process group is dead. If it could not be launched, no `Started` came
@@ -87,13 +88,13 @@ pub enum FromStarter {
         outcome: Outcome,
         /// From exec to end, in ns.
         ran_ns: u64,
-        /// Whether dc had signalled it before it ended.
+        /// Whether dc had signalled the attempt before it ended.
         stopped: bool,
-        /// Its newest valid checkpoint, if any; not looked for after a success.
+        /// The attempt's newest valid checkpoint, if any; not looked for after a success.
         checkpoint: Option<Restart>,
-        /// Cells it reported as done.
+        /// Cells that the attempt reported as done.
         progress_cells: u64,
-        /// The result it committed, if any.
+        /// The result that the attempt committed, if any.
         result: Option<ResultMeta>,
         /// Whether the kernel's OOM killer struck on this node meanwhile, perhaps at this attempt.
         memory_short: bool,
@@ -110,10 +111,10 @@ pub enum FromStarter {
     WantInput {
         subtask: SubtaskId,
         attempt: Attempt,
-        /// Bytes it was sent so far.
+        /// Bytes of input sent to the attempt so far.
         at: u64,
-        /// How many bytes it takes, at most [`INPUT_BYTES_MAX`]; 0: the attempt has ended, having read up to
-        /// `at`.
+        /// How many more bytes the attempt accepts, at most [`INPUT_BYTES_MAX`]; 0: the attempt has ended, having read
+        /// up to `at`.
         room: u32,
     },
     /// The ranks of a gang on this node wait for those on other nodes.
@@ -126,7 +127,7 @@ pub enum FromStarter {
     Notice {
         text: String,
     },
-    /// Answers [`super::ToStarter::Save`]: the attempt has written a checkpoint since, or writes none.
+    /// Reply to [`super::ToStarter::Save`]: the attempt has checkpointed, or does not use checkpoints.
     Saved {
         subtask: SubtaskId,
         attempt: Attempt,
@@ -141,9 +142,9 @@ pub enum FromStarter {
     State(Box<StarterState>),
     /// A report that the starter keeps until it is acknowledged.
     Numbered {
-        /// Its number, from 1.
+        /// The report's sequence number, from 1.
         seq: u64,
-        /// Started, Ended, Rebound, Grouped or Notice.
+        /// Started, Ended, BindingChanged, CgroupCreated or Notice.
         report: Box<FromStarter>,
     },
     /// From a serving starter: the first message on an output connection, with the offset at which the frames
@@ -156,7 +157,7 @@ pub enum FromStarter {
 }
 
 impl FromStarter {
-    /// The same report, this much later.
+    /// Returns the report with `ns` added to its age.
     #[must_use]
     pub fn aged(mut self, ns: u64) -> Self {
         if let Self::Ended { usage, .. } = &mut self {
@@ -165,7 +166,7 @@ impl FromStarter {
         self
     }
 
-    /// Appends it as a frame.
+    /// Appends the message to `out` as a frame.
     pub fn encode(&self, out: &mut Vec<u8>) {
         frame(out, Wire::tag(self), |w| Wire::put_fields(self, w));
     }
@@ -173,7 +174,7 @@ impl FromStarter {
     /// Reads one frame.
     ///
     /// # Errors
-    /// When it is not one of these messages, or of another version.
+    /// The frame is not one of these messages, or has an incompatible version.
     pub fn decode(kind: u8, body: &[u8]) -> Result<Self, DecodeError> {
         Wire::get_fields(kind, &mut Reader::new(body))
     }

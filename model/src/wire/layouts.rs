@@ -1,4 +1,4 @@
-//! The bytes of the messages to and from a starter. Nothing that is stored uses these layouts.
+//! The wire encoding of messages to and from a starter. Nothing that is stored uses these layouts.
 
 use super::{
     Enforced, Fence, FenceId, FileFootprint, FromStarter, Gang, Gpu, Hello, Host, InputThen, Known,
@@ -10,7 +10,7 @@ use crate::job::{NodeOptions, Source, take_broadcast_dir};
 use crate::lease::{LeaseTerms, OnLeaseEnd};
 use crate::{Block, Outcome, ResultMeta, VERSIONS, Versions, layout, layouts};
 
-/// The format of messages. It is private to this crate, so that no file of another crate can depend on it.
+/// The encoding of messages. Private to this crate, so that no file format of another crate can depend on it.
 pub(crate) struct Wire;
 
 impl Format for Wire {}
@@ -104,7 +104,7 @@ fn is_ordered(state: &StarterState) -> bool {
     state.acked_seq < state.next_seq
 }
 
-/// A value behind the sender's versions.
+/// Layout of a value prefixed with the sender's protocol versions.
 struct Versioned;
 
 impl<T> Layout<T> for Versioned
@@ -124,7 +124,7 @@ where
     }
 }
 
-// A footprint that this release does not know is doubt.
+// An unknown footprint from a later release is read as "may have written".
 layout!(Wire: FileFootprint, 1, |footprint, w| w.u8(*footprint as u8), |r| Ok(match r.u8()? {
     1 => FileFootprint::NoFiles,
     2 => FileFootprint::UsesDc,
@@ -133,18 +133,18 @@ layout!(Wire: FileFootprint, 1, |footprint, w| w.u8(*footprint as u8), |r| Ok(ma
     _ => FileFootprint::MayHaveWritten,
 }));
 
-/// An appended flag, in whose place any other byte is ignored.
+/// Layout of an appended flag: any byte other than 1 is read as false.
 struct IsOne;
 layout!(IsOne: bool, 1, |flag, w| Wire::put(flag, w), |r| Ok(r.u8()? == 1));
 
-/// One of the reports that are numbered. They contain no further report, so the nesting is bounded.
+/// Layout of the report inside `Numbered`. Such a report contains no further report, so nesting is bounded.
 struct Report;
 layout!(Report: Box<FromStarter>, 1, |report, w| Wire::put(report, w), |r| match r.u8()? {
     kind @ (0x42..=0x45 | 0x48) => Wire::get_fields(kind, r).map(Box::new),
     _ => Err(DecodeError::Unknown("report")),
 });
 
-// Three of its fields share the list of variables.
+// `env`, `options` and `broadcast_dir` are encoded together as one list of variables.
 layout!(Wire: Hello, 0,
 |hello, w| {
     let Hello { job, spool, cwd, program, argv, env, options, broadcast_dir, .. } = hello;

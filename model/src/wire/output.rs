@@ -7,22 +7,21 @@ use crate::{Attempt, Rank, SubtaskId};
 /// The longest piece of output in one frame, in bytes; longer lines are split.
 pub const LINE_BYTES_MAX: usize = 64 << 10;
 
-/// A piece of a rank's output: whole lines, except where [`Output::last`] is set or a line is too long.
+/// A chunk of a rank's output: whole lines, except where [`OutputFrame::is_last`] is set or a line is too long.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Output {
     pub subtask: SubtaskId,
     pub attempt: Attempt,
     pub rank: Rank,
-    /// Whether it came from standard error.
     pub stderr: bool,
-    /// Whether this is the stream's last piece.
+    /// Whether this is the stream's last chunk.
     pub last: bool,
     /// At most [`LINE_BYTES_MAX`] bytes.
     pub bytes: Vec<u8>,
 }
 
 impl Output {
-    /// The kind of its frame.
+    /// The message kind of an output frame.
     pub const KIND: u8 = 129;
 
     pub fn encode(&self, out: &mut Vec<u8>) {

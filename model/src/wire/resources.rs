@@ -7,9 +7,8 @@ use crate::{CpuSet, Device};
 pub struct Resources {
     /// The CPUs that a rank without a binding may use; empty: all.
     pub within: CpuSet,
-    /// 0: no memory was asked for.
+    /// Requested memory; 0 if none was requested.
     pub mem_bytes: u64,
-    /// How long it may run, in seconds.
     pub time_s: Option<u32>,
     pub devices: Vec<Device>,
 }
@@ -26,19 +25,19 @@ pub struct Enforced {
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Gpu {
-    /// Its name in the variable that selects GPUs: a UUID, else a number.
+    /// The GPU's id in the variable that selects GPUs: a UUID, else a number.
     pub id: String,
-    /// The major and minor number of its device file.
+    /// Major and minor number of the GPU's device file.
     pub file: Option<(u32, u32)>,
 }
 
-/// A starter's host, as dcd or dcrun has found it.
+/// Properties of a starter's host, as detected by dcd or dcrun.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Host {
     pub enforced: Enforced,
     /// For a step of a script, the memory of all its ranks on this host together; 0: no limit.
     pub step_bytes: u64,
-    /// By [`Device::index`].
+    /// Indexed by [`GresDevice::index`].
     pub gpus: Vec<Gpu>,
     pub are_gpus_amd: bool,
     /// Whether a rank that was given no GPU sees none.

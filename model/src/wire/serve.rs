@@ -3,7 +3,7 @@
 
 use crate::{Attempt, CpuSet, Device, JobUuid, Rank, Restart, SubtaskId};
 
-/// The first message on a connection to a serving starter: what the connection is for.
+/// The purpose of a connection to a serving starter, sent as its first message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Opening {
     /// Commands and reports. Replaces the previous control connection.
@@ -18,7 +18,8 @@ pub enum Opening {
     /// both sides talk like two nodes ([`crate::cluster::data`]); the starter speaks first. There may be
     /// several such connections.
     Data,
-    /// Like [`Opening::Data`], for one request to show the ranks' stacks or to run a command. Since version 6.
+    /// Like [`StarterConnectionKind::Data`], for one request to show the ranks' stacks or to run a command. Since
+    /// version 6.
     Visit,
 }
 
@@ -26,7 +27,7 @@ pub enum Opening {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct OutputAt {
     pub starter_inc: u64,
-    /// Bytes of frames before it, since the starter's beginning.
+    /// Byte offset in this starter's output stream.
     pub offset: u64,
 }
 
@@ -34,11 +35,11 @@ pub struct OutputAt {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum KnownPhase {
-    /// Before its exec.
+    /// The attempt has not reached exec.
     Waiting = 0,
-    /// Its exec has succeeded.
+    /// The attempt's exec has succeeded.
     Running = 1,
-    /// Its process has ended; the report follows, or is not acknowledged.
+    /// The attempt's process has ended; the report follows, or is not acknowledged.
     Ended = 2,
 }
 
@@ -48,11 +49,11 @@ pub struct Known {
     pub subtask: SubtaskId,
     pub attempt: Attempt,
     pub rank: Rank,
-    /// CPUs it is bound to; empty: not bound.
+    /// The CPUs that the attempt is bound to; empty if unbound.
     pub cpus: CpuSet,
     pub devices: Vec<Device>,
     pub phase: KnownPhase,
-    /// The checkpoint it was told to resume from.
+    /// The checkpoint that the attempt was asked to resume from.
     pub from: Option<Restart>,
 }
 
@@ -65,17 +66,17 @@ pub struct StarterState {
     pub pid: u32,
     /// The job, once the starter knows it.
     pub job: Option<JobUuid>,
-    /// Whether its lease has expired and everything was killed; after a new lease it accepts launches again.
+    /// Whether the lease has expired and everything was killed. After a new lease the starter accepts launches again.
     pub lease_over: bool,
-    /// The attempts that it runs, and those whose ends are not acknowledged, by subtask.
+    /// Running attempts, and ended ones whose reports are not acknowledged, sorted by subtask.
     pub attempts: Vec<Known>,
-    /// Its reports up to this number are acknowledged.
+    /// Reports up to this number are acknowledged.
     pub acked_seq: u64,
-    /// The number of its next new report.
+    /// Sequence number of the starter's next new report.
     pub next_seq: u64,
 }
 
 impl StarterState {
-    /// The kind of its frame.
+    /// The message kind of a state frame.
     pub const KIND: u8 = 0x60;
 }

@@ -9,9 +9,9 @@ pub enum Sink {
     #[default]
     Dcrun,
     Null,
-    /// Into the file named by this pattern ([`crate::pattern::Pattern`]), relative to the ranks' directory.
+    /// Into the file named by this pattern ([`crate::syntax::pattern::FilePattern`]), relative to the ranks' directory.
     File(Vec<u8>),
-    /// It becomes the subtask's result.
+    /// The output becomes the subtask's result.
     Result,
 }
 
@@ -26,7 +26,7 @@ pub struct StreamPlan {
     pub unbuffered: bool,
     /// Whether lines in files begin with their rank.
     pub label: bool,
-    /// Whether lane i runs subtask i and nothing else.
+    /// Whether rank i runs subtask i and nothing else.
     pub lanes_are_subtasks: bool,
     /// Whether no output file was opened before: this is the job's first starter in its first run, or in a
     /// cluster the first on this node.
@@ -40,7 +40,7 @@ pub struct StreamPlan {
     pub user: Vec<u8>,
 }
 
-/// What follows a piece of input.
+/// Whether more input follows a chunk of standard input.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum InputThen {

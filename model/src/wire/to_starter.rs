@@ -18,12 +18,12 @@ pub struct Hello {
     pub program: Vec<u8>,
     /// The kernel's argv, from argv[0] on.
     pub argv: Vec<Vec<u8>>,
-    /// `NAME=value` each. Ranks get [`Hello::variables`], and their subtask's.
+    /// Each entry is `NAME=value`. Ranks get [`StarterHello::variables`], and their subtask's.
     pub env: Vec<Vec<u8>>,
     pub options: NodeOptions,
     /// The directory with the files of [`NodeOptions::broadcast`] on this host, absolute.
     pub broadcast_dir: Option<Vec<u8>>,
-    /// How many lanes the job has.
+    /// The job's number of ranks.
     pub ranks: u32,
     /// Time between the signal and SIGKILL, in ms.
     pub grace_ms: u64,
@@ -33,7 +33,7 @@ pub struct Hello {
     pub streams: StreamPlan,
     /// The limits and the umask that ranks start with; `None`: the starter's own.
     pub limits: Option<Limits>,
-    /// Its place in a cluster; `None`: on a single machine.
+    /// The starter's placement in a cluster; `None` on a single machine.
     pub place: Option<Place>,
     pub host: Host,
 }
@@ -42,11 +42,11 @@ pub struct Hello {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum OpenMp {
-    /// Not at all: the user's own settings hold.
+    /// Sets nothing: the user's own settings apply.
     Untold = 0,
-    /// One place for each of its cores (or hardware threads).
+    /// One OpenMP place for each of the rank's cores (or hardware threads).
     Places = 1,
-    /// A single place with all its CPUs, because other ranks share them: with separate places every runtime
+    /// A single place with all the rank's CPUs, because other ranks share them: with separate places every runtime
     /// would start on the same ones.
     OnePlace = 2,
 }
@@ -57,9 +57,9 @@ pub struct Launch {
     pub subtask: SubtaskId,
     pub attempt: Attempt,
     pub rank: Rank,
-    /// CPUs to bind it to; empty: not bound.
+    /// The CPUs to bind the attempt to; empty if unbound.
     pub cpus: CpuSet,
-    /// Cores it was given, for OMP_NUM_THREADS.
+    /// Number of cores assigned, for OMP_NUM_THREADS.
     pub cores: u32,
     /// The OS's NUMA node to prefer memory from.
     pub numa: Option<u32>,
@@ -70,7 +70,7 @@ pub struct Launch {
     pub args: Vec<Vec<u8>>,
     /// Resume only from checkpoints older than this one (two restarts from it failed).
     pub before: Option<Restart>,
-    /// Wait for this attempt to end, then take over its lane and cores; an unknown attempt counts as ended.
+    /// Wait for this attempt to end, then take over its slot and cores; an unknown attempt counts as ended.
     pub after: Option<(SubtaskId, Attempt)>,
 }
 
@@ -84,8 +84,7 @@ pub struct Gang {
     pub timeout_ms: u64,
     /// Whether the launcher's own messages are always passed on.
     pub verbose: bool,
-    /// The subtasks of each rank on this node, by rank; all of them have the same attempt and the same
-    /// `before`.
+    /// The subtasks of each rank on this node, by rank; all have the same attempt and the same `resume_before`.
     pub ranks: Vec<Vec<Launch>>,
     /// The node of each rank of the gang, as an index into its nodes.
     pub nodes: Vec<u32>,
@@ -108,12 +107,11 @@ pub enum ToStarter {
         subtask: SubtaskId,
         attempt: Attempt,
     },
-    /// A requested piece of an attempt's standard input.
+    /// A requested chunk of an attempt's standard input.
     Input {
         subtask: SubtaskId,
         attempt: Attempt,
-        /// The offset that was requested: a piece for another offset is dropped, so that no input is given
-        /// twice.
+        /// The requested offset. A chunk for another offset is dropped, so that no input is delivered twice.
         at: u64,
         /// At most [`INPUT_BYTES_MAX`] bytes.
         bytes: Vec<u8>,
@@ -124,7 +122,7 @@ pub enum ToStarter {
     Nodes {
         /// The index of the first name.
         first: u32,
-        /// Their names in the cluster.
+        /// The nodes' names in the cluster.
         names: Vec<Vec<u8>>,
     },
     /// Sends this signal to every running attempt, or to one subtask's. It does not count as a stop by dc:
@@ -139,12 +137,12 @@ pub enum ToStarter {
         /// Whether the ranks are asked for a checkpoint too.
         wants_checkpoint: bool,
     },
-    /// Every node of a gang has sent its [`crate::wire::Fence`] of this number; this contains the bytes of
-    /// all of them, or the next piece.
+    /// Every node of a gang has sent its [`crate::wire::MpiFence`] of this number. Carries all contributions, or their
+    /// next chunk.
     Fenced(Fence),
-    /// Another node waits in this exchange: the starter sends its part again, if it has one.
+    /// Another node waits in this fence: the starter sends its contribution again, if it has one.
     FenceWanted(FenceId),
-    /// The parts of this exchange exceed [`Fence::BYTES_MAX`].
+    /// The contributions to this fence exceed [`MpiFence::BYTES_MAX`].
     FenceTooLarge(FenceId),
     KillAll,
     /// Nothing more will be launched: the starter ends once all attempts have ended and all output is sent
@@ -170,7 +168,7 @@ pub enum ToStarter {
     /// Kill everything and exit at once; unacknowledged reports and output are lost.
     Close,
     Terms(LeaseTerms),
-    /// The scheduler has killed the attempts that it has given up: the others may go on after a lapse of the lease.
+    /// The scheduler has killed the attempts that it abandoned: the others may resume after a lapsed lease.
     Resume,
     /// A line for an attempt's standard error. It precedes the launch, unless the attempt is a script's.
     Remark {
@@ -205,7 +203,7 @@ impl ToStarter {
             )
     }
 
-    /// Appends it as a frame.
+    /// Appends the message to `out` as a frame.
     pub fn encode(&self, out: &mut Vec<u8>) {
         frame(out, Wire::tag(self), |w| Wire::put_fields(self, w));
     }
@@ -213,7 +211,7 @@ impl ToStarter {
     /// Reads one frame.
     ///
     /// # Errors
-    /// When it is not one of these messages, or of another version.
+    /// The frame is not one of these messages, or has an incompatible version.
     pub fn decode(kind: u8, body: &[u8]) -> Result<Self, DecodeError> {
         Wire::get_fields(kind, &mut Reader::new(body))
     }

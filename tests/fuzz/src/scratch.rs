@@ -11,7 +11,7 @@ pub fn directory() -> TempDir {
     made.expect("a directory can be made")
 }
 
-/// Opens a directory of one's own.
+/// Opens a scratch directory as a `Dir`.
 pub fn open(path: &Path) -> Dir {
     Dir::open(path).expect("a directory that was just made")
 }

@@ -26,7 +26,7 @@ pub fn built(name: &str) -> PathBuf {
 
 static DIRECTORY: OnceLock<PathBuf> = OnceLock::new();
 
-/// Takes the commands of this directory as they are, without a build.
+/// Uses the commands in this directory as they are, without a build.
 pub fn use_built(directory: &Path) {
     DIRECTORY.get_or_init(|| directory.to_owned());
 }
@@ -47,7 +47,7 @@ pub fn directory() -> &'static Path {
     })
 }
 
-/// Held during a build; other tests of the run wait for it.
+/// Takes the lock that is held during a build; other tests of the run wait for it.
 #[must_use]
 pub fn lock(directory: &Path) -> Flock<File> {
     let file =

@@ -1,4 +1,4 @@
-//! What the tests of several packages share. What only one package needs stays with its tests.
+//! Helpers shared by the tests of several packages. A helper for only one package stays with its tests.
 
 pub mod commands;
 pub mod link;
@@ -22,7 +22,7 @@ pub fn fast_linker() -> Option<&'static str> {
     std::path::Path::new("/usr/bin/ld.mold").exists().then_some("-fuse-ld=mold")
 }
 
-/// A program's output, whatever its bytes.
+/// Converts a program's output to text, replacing invalid UTF-8.
 #[must_use]
 pub fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()

@@ -11,7 +11,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 pub struct Process {
     pub pid: i32,
     pub parent: i32,
-    /// Its name, at most 15 bytes.
+    /// The process's name, at most 15 bytes.
     pub name: String,
     /// R, S, D, T, Z …
     pub state: char,
@@ -53,7 +53,7 @@ fn pids() -> impl Iterator<Item = i32> {
     fs::read_dir("/proc").unwrap().flatten().filter_map(|e| e.file_name().to_str()?.parse().ok())
 }
 
-/// Whether a process with this id lives.
+/// Whether the process exists and is not a zombie.
 #[must_use]
 pub fn lives(pid: i32) -> bool {
     Process::of(pid).is_some_and(|process| process.state != 'Z')
@@ -107,13 +107,13 @@ pub fn cpus(pid: i32) -> Option<String> {
     status_field(pid, "Cpus_allowed_list:")
 }
 
-/// Its resident memory, in KiB.
+/// A process's resident memory, in KiB.
 #[must_use]
 pub fn resident_kib(pid: i32) -> Option<u64> {
     status_field(pid, "VmRSS:")?.strip_suffix(" kB")?.parse().ok()
 }
 
-/// Its peak resident memory, in KiB.
+/// A process's peak resident memory, in KiB.
 #[must_use]
 pub fn peak_kib(pid: i32) -> Option<u64> {
     status_field(pid, "VmHWM:")?.strip_suffix(" kB")?.parse().ok()

@@ -1,4 +1,4 @@
-//! Valid records and messages, of which a test changes the fields that it is about.
+//! Valid sample records and messages. A test changes only the fields that it is about.
 
 use dc_model::job::{ContentHash, FileIdentity, JobOptions, JobRecord, Subtasks};
 use dc_model::wire::{Hello, Launch, OpenMp, StreamPlan};
@@ -57,7 +57,7 @@ pub fn shell_hello(job: JobUuid, dir: &Path) -> Hello {
     }
 }
 
-/// Attempt 1 of a subtask that runs a shell script, in the lane of the same number, not bound.
+/// Attempt 1 of a subtask that runs a shell script, unbound, on the rank of the same number.
 #[must_use]
 pub fn shell(subtask: u32, script: &str) -> Launch {
     Launch {

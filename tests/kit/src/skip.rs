@@ -1,11 +1,11 @@
-//! The one way for a test to leave something out because the machine lacks root, a tool or a kernel feature.
+//! The only way for a test to skip something because the machine lacks root, a tool or a kernel feature.
 
 use std::fs::File;
 use std::io::Write;
 use std::panic::Location;
 
-/// Reports that the running test, or a part of it, is left out. Takes the reason as `format!` does; the
-/// caller returns by itself.
+/// Reports that the running test, or a part of it, is skipped. Takes the reason as `format!` does; the caller must
+/// return by itself.
 ///
 /// The report goes to standard error, and is appended to the file `$DC_TEST_SKIPS`, which `tools/check`
 /// prints at its end.

@@ -7,7 +7,7 @@ pub const DEADLINE: Duration = Duration::from_secs(60);
 const PAUSE_MIN: Duration = Duration::from_millis(3);
 const PAUSE_MAX: Duration = Duration::from_millis(250);
 
-/// Polls until `look` returns something.
+/// Polls until `probe` returns `Some`; panics after [`DEADLINE`].
 pub fn until<T>(what: &str, look: impl FnMut() -> Option<T>) -> T {
     within(DEADLINE, look).unwrap_or_else(|| panic!("waited {DEADLINE:?} for {what}"))
 }
@@ -28,7 +28,7 @@ pub fn within<T>(limit: Duration, mut look: impl FnMut() -> Option<T>) -> Option
         if start.elapsed() > limit {
             return None;
         }
-        // A look that starts a command is costly: in a long wait it must leave the CPU to other tests.
+        // A probe that starts a command is costly: in a long wait it must leave the CPU to other tests.
         std::thread::sleep(PAUSE_MIN + (before.elapsed() * 4).min(start.elapsed() / 4).min(PAUSE_MAX));
     }
 }

@@ -1,4 +1,4 @@
-//! Chooses the variables of a domain's NetCDF file that go to a file of results: by the CF and UGRID conventions, and
+//! Chooses the variables to copy from a domain's NetCDF file into a result file: by the CF and UGRID conventions, and
 //! by the names that WRF, NEMO, ROMS and MPAS use.
 
 use super::{Frame, GRID_MAPPING, Source};
@@ -38,14 +38,14 @@ const PROJECTION: [&str; 11] = [
     "POLE_LAT",
     "POLE_LON",
 ];
-/// Where the cells of MPAS are.
+/// The variables that hold MPAS's cell positions.
 const MPAS: [&str; 2] = ["lonCell", "latCell"];
 
 /// Variables by their number in the file, each with the indices on its first axes.
 type Taken = BTreeMap<usize, Vec<u64>>;
 
 impl Frame {
-    /// What surrounds the selected grid.
+    /// Builds the layout from the coordinate variables of the selected grid.
     ///
     /// # Errors
     /// When there is no such grid.
@@ -84,7 +84,7 @@ impl Frame {
             taken.insert(*nth, at.clone());
             further.extend((!is_axis(variable)).then_some(name));
             let edges: BTreeSet<String> = EDGES.iter().flat_map(|edges| named(variable, edges)).collect();
-            // Their last dimension counts the corners of a cell.
+            // The last dimension of a bounds variable counts the corners of a cell.
             taken.extend(whole(header, |it| {
                 edges.contains(base(&it.name))
                     && it.dimensions.split_last().is_some_and(|(_, of)| lies_on(of))
@@ -104,7 +104,7 @@ impl Frame {
         Ok(frame)
     }
 
-    /// What surrounds the cells of a mesh: all of a UGRID topology, or the places of MPAS's cells.
+    /// Builds the layout for a mesh: the whole UGRID topology, or MPAS's cell positions.
     #[must_use]
     pub fn of_mesh(header: &Header, cells: &Cells) -> Self {
         let text = Attribute::of_text;
@@ -126,7 +126,7 @@ impl Frame {
         frame
     }
 
-    /// These variables of a file, with the dimensions that they and the cells have.
+    /// Builds the layout from these variables of a file, with the dimensions that they and the cells use.
     fn with(from: &Header, taken: &Taken, cells: &[usize], attributes: Vec<Attribute>) -> Self {
         let all = || taken.iter().filter_map(|(nth, at)| Some((from.variables.get(*nth)?, at)));
         let kept = all().flat_map(|(variable, at)| variable.dimensions.iter().skip(at.len()));
@@ -143,7 +143,7 @@ impl Frame {
             if frame.header.variable(base(&variable.name)).is_some() {
                 continue;
             }
-            // What an attribute refers to must be there.
+            // Keeps an attribute only if the variables that it refers to are copied too.
             let is_whole = |attribute: &&Attribute| {
                 let refers = EDGES.contains(&attribute.name.as_str()) || attribute.name == COORDINATES;
                 !refers || named(variable, &attribute.name).iter().all(|name| names.contains(name.as_str()))
@@ -159,7 +159,7 @@ impl Frame {
         frame
     }
 
-    /// Gives longitudes and latitudes the units by which GDAL finds them.
+    /// Sets the units by which GDAL recognises longitudes and latitudes.
     fn declare(&mut self, known: Option<[&str; 2]>) {
         for variable in &mut self.header.variables {
             let units = variable.text("units");
@@ -174,7 +174,7 @@ impl Frame {
     }
 }
 
-/// Where the values of a variable are at these indices on its first axes.
+/// Locates a variable's values at these indices on its first axes.
 fn source(from: &Header, variable: &Variable, at: &[u64]) -> Source {
     let all = axes(from, variable);
     let skipped = all.iter().zip(at).map(|(axis, index)| axis.bytes.saturating_mul(*index));
@@ -189,14 +189,14 @@ fn source(from: &Header, variable: &Variable, at: &[u64]) -> Source {
     Source::Stored { kind: variable.kind, begin, piece_bytes, pieces, distance }
 }
 
-/// The variables that are wanted, with all their axes.
+/// Selects the variables that match `is_wanted`, with all their axes.
 fn whole(header: &Header, is_wanted: impl Fn(&Variable) -> bool) -> Taken {
     let has_values = |variable: &Variable| header.shape(variable).all(|(_, length)| length > 0);
     let wanted = header.variables.iter().enumerate().filter(|(_, it)| is_wanted(it) && has_values(it));
     wanted.map(|(nth, _)| (nth, Vec::new())).collect()
 }
 
-/// The names in an attribute.
+/// The variable names listed in an attribute.
 fn named(variable: &Variable, attribute: &str) -> BTreeSet<String> {
     let text = variable.text(attribute);
     text.split([' ', '\n', ':', ','])
@@ -205,7 +205,7 @@ fn named(variable: &Variable, attribute: &str) -> BTreeSet<String> {
         .collect()
 }
 
-/// A name without its groups.
+/// Strips the group path from a variable name.
 fn base(name: &str) -> &str {
     name.rsplit('/').next().unwrap_or(name)
 }

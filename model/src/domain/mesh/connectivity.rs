@@ -10,17 +10,17 @@ use crate::netcdf::{Header, Variable};
 use crate::shown::shown;
 
 const NEIGHBOURS: &str = "cellsOnCell";
-/// How many of a cell's neighbours count.
+/// MPAS's variable with the number of valid neighbours of each cell.
 const COUNTS: &str = "nEdgesOnCell";
 const FACE: &str = "face";
 const NODE: &str = "node";
 
-/// The cells of a mesh in a file.
+/// The variables that describe a mesh's cells in a NetCDF file.
 #[derive(Clone, Debug)]
 pub struct Cells {
-    /// Their dimension.
+    /// The dimension that counts the cells.
     pub axis: usize,
-    /// Of UGRID: the variable that describes the mesh, and whether the cells are its faces or nodes.
+    /// For UGRID: the variable that describes the mesh, and whether the cells are its faces or nodes.
     pub topology: Option<(Variable, &'static str)>,
     /// The neighbours of each cell of MPAS; the nodes of each face or edge of UGRID.
     table: Variable,
@@ -31,8 +31,8 @@ pub struct Cells {
 }
 
 impl Cells {
-    /// The mesh that a selection means: the file's first one, the one that it names, or the one on whose cells
-    /// alone its variable lies.
+    /// Finds the mesh for a selection: the file's first mesh, the one that the selection names, or the one whose cells
+    /// are the selected variable's only axis.
     #[must_use]
     pub fn find(header: &Header, selection: &Selection) -> Option<Self> {
         let mut all = mpas(header).into_iter().chain(ugrid(header));
@@ -115,7 +115,7 @@ impl Cells {
         Ok(mesh)
     }
 
-    /// The table's entries from 0 on, without those that only fill a row.
+    /// Reads the table's entries as 0-based indices, without padding.
     fn read_rows(&self, data: &mut dyn Dataset) -> Result<Vec<Vec<u32>>, DomainError> {
         let number = |name: &str| self.table.attribute(name).and_then(|it| it.numbers().next());
         let first = if self.topology.is_some() { number("start_index").unwrap_or(0.0) } else { 1.0 };
@@ -141,7 +141,6 @@ impl Cells {
     }
 }
 
-/// All values of a variable.
 pub(super) fn numbers<T>(
     data: &mut dyn Dataset,
     variable: &Variable,
@@ -169,7 +168,7 @@ fn mpas(header: &Header) -> Option<Cells> {
     Some(Cells { axis, topology: None, table: table.clone(), rows: axis, field: None })
 }
 
-/// The faces and the nodes of each topology; those with faces come first.
+/// Finds the face mesh and the node mesh of each UGRID topology; face meshes come first.
 fn ugrid(header: &Header) -> Vec<Cells> {
     let mut all = Vec::new();
     for topology in header.variables.iter().filter(|it| it.text("cf_role") == "mesh_topology") {

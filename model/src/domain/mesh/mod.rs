@@ -1,5 +1,5 @@
-//! Unstructured meshes: cells with weights, and their neighbours. A job's domain is the mesh after its partition
-//! ([`Parts`]).
+//! Unstructured meshes: cells with weights, and their neighbours. A job's domain is the partitioned mesh
+//! ([`PartitionedMesh`]).
 
 mod connectivity;
 mod graph;
@@ -15,15 +15,15 @@ use super::{DomainError, SIDE_MAX};
 pub struct Mesh {
     /// The cost of each cell; 0 where it is not effective.
     pub weights: Vec<u32>,
-    /// Where each cell's neighbours begin, and the last one's end.
+    /// Start of each cell's entries in `neighbours`, followed by the end of the last.
     pub begins: Vec<u32>,
     pub neighbours: Vec<u32>,
-    /// For each of the neighbours; empty if all are 1.
+    /// One weight for each entry of `neighbours`; empty if all are 1.
     pub edge_weights: Vec<u32>,
 }
 
 impl Mesh {
-    /// Cells of weight 1 that are joined in pairs, given in any direction and as often as may be.
+    /// Builds a mesh of cells of weight 1 from adjacent pairs, which may be in either direction and repeated.
     fn of_pairs(cells: u32, mut pairs: Vec<(u32, u32)>) -> Result<Self, DomainError> {
         pairs.retain(|(one, other)| one != other);
         pairs.extend_from_within(..);
@@ -58,7 +58,7 @@ impl Mesh {
     }
 }
 
-/// Cells and neighbours are counted in 31 bits.
+/// Checks that a count of cells or neighbours fits in 31 bits.
 fn check_size(count: u64) -> Result<u32, DomainError> {
     u32::try_from(count)
         .ok()

@@ -17,21 +17,21 @@ const ORIGIN: [&str; 3] = ["source", "source_selection", "source_hash"];
 #[derive(Debug)]
 pub struct Parts {
     pub file: Vec<u8>,
-    /// The effective cells of each part that has any. Its other cells follow them.
+    /// One block for the effective cells of each part that has any. A part's other cells follow its block.
     pub blocks: Vec<Block>,
 }
 
-/// The user's mesh that parts were made of.
+/// The user's mesh file that was partitioned.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Origin {
     pub path: PathBuf,
     pub selection: String,
-    /// Empty if it came from a pipe.
+    /// The file's hash; empty if the mesh came from a pipe.
     pub hash: String,
 }
 
 impl Parts {
-    /// `part_of` has the part of each cell.
+    /// Encodes a partition; `part_of` holds the part of each cell.
     #[must_use]
     pub fn new(mesh: &Mesh, part_of: &[u32], origin: &Origin) -> Self {
         let mut order: Vec<u32> = (0..mesh.weights.len() as u32).collect();
@@ -57,16 +57,16 @@ impl Parts {
         Self { file, blocks }
     }
 
-    /// Selects the domain in the file of parts.
+    /// The selection of the domain within a partitioned mesh's file.
     #[must_use]
     pub fn selection() -> Selection {
         Selection { variable: Some(COST.to_owned()), ..Selection::default() }
     }
 
-    /// Gives the domain of a file of parts its order.
+    /// Loads the cell order from a partitioned mesh's file into `domain`.
     ///
     /// # Errors
-    /// When the file does not have each cell once.
+    /// The file does not list each cell exactly once.
     pub fn order(data: &mut dyn Dataset, domain: &mut Domain) -> Result<(), DomainError> {
         let damaged = || DomainError::Mesh("the parts of the mesh are damaged".to_owned());
         let variable = data.header().variable(CELL).cloned().ok_or_else(damaged)?;
@@ -82,7 +82,7 @@ impl Parts {
 }
 
 impl Origin {
-    /// From the header of a file of parts.
+    /// Reads the origin from the header of a partitioned mesh's file.
     #[must_use]
     pub fn of(header: &Header) -> Option<Self> {
         let [path, selection, hash] = ORIGIN.map(|name| header.attributes.iter().find(|it| it.name == name));

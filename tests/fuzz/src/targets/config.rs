@@ -25,7 +25,7 @@ pub fn run(data: &[u8]) {
     };
     let node = Name::parse("n1").expect("a name");
     let _ = config.node(&node, "host");
-    // The printed configuration means the same. Paths are valid UTF-8 here, because the file is.
+    // The printed configuration must parse to the same entries. Paths are valid UTF-8 here, because the file is.
     let text = config.written(None);
     let again = parse(text.as_bytes()).unwrap_or_else(|error| panic!("{error} in\n{text}"));
     assert_eq!(again.entries, config.entries);

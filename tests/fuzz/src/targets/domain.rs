@@ -1,5 +1,5 @@
-//! Masks and weights: PBM, PGM, .npy, NetCDF and ESRI ASCII grids. The first byte selects what is taken of the
-//! file, how values are interpreted, and where the file is cut into pieces.
+//! Fuzz targets for masks and weights: PBM, PGM, .npy, NetCDF and ESRI ASCII grids. The first input byte chooses the
+//! selection, the interpretation of values, and the chunk boundaries.
 
 use super::netcdf;
 use crate::random::Random;
@@ -34,7 +34,7 @@ pub fn run(data: &[u8]) {
     assert_eq!(Domain::read_as(&written(&domain), Meaning::AsFound), Ok(domain), "written and read again");
 }
 
-/// Reads the same file in pieces of a few bytes.
+/// Reads the file in chunks of a few bytes.
 fn in_pieces(bytes: &[u8], mut reader: DomainReader, seed: u64) -> Result<(Domain, Selection), DomainError> {
     let random = &mut Random::new(seed);
     let mut rest = bytes;

@@ -1,4 +1,5 @@
-//! What dc-exec reads as root: requests and its configuration; and the replies that dcd reads.
+//! Fuzz targets for the input that dc-exec reads as root (requests and its configuration), and for the replies that dcd
+//! reads.
 
 use dc_exec::{Config, REPLY_BYTES, Refused, Reply, Request, Said, Stage, Verb};
 

@@ -1,4 +1,5 @@
-//! Items: what a caller, a worker, a hub and a dealer write, and the answer log.
+//! Fuzz targets for items: the streams from a caller, a worker, the dispatcher and a node dispatcher, and the answer
+//! log.
 
 use dc_items::Format;
 use dc_items::dealer::{self, Dealer, End, Fate};
@@ -20,7 +21,7 @@ fn units(format: Format, kind: u8) -> Vec<u8> {
     bytes
 }
 
-/// The bytes of all items, and how the input ends.
+/// Returns the bytes of all items, and whether the input ended cleanly.
 fn cut(format: Format, bytes: &[u8], read_bytes: usize) -> (Vec<u8>, bool) {
     let (mut input, mut reads, mut items) = (Input::new(format), bytes.chunks(read_bytes), Vec::new());
     loop {
@@ -34,7 +35,7 @@ fn cut(format: Format, bytes: &[u8], read_bytes: usize) -> (Vec<u8>, bool) {
     }
 }
 
-/// A hub with a few items, and a node that has one of them on each of its workers.
+/// A dispatcher with a few items, and a node that has one item on each of its workers.
 struct Job {
     hub: Hub,
     of_hub: hub::Actions,
@@ -69,7 +70,6 @@ impl Job {
         self.tell_dealer(dealer::Event::Turn);
     }
 
-    /// No item has two answers.
     fn check(&self) {
         let counts = self.hub.counts();
         assert!(counts.answered + counts.set_aside <= ITEMS);
@@ -127,7 +127,7 @@ pub fn streams() -> Vec<Vec<u8>> {
     [Format::Lines, Format::Frames].into_iter().flat_map(of_format).chain([caller]).collect()
 }
 
-/// Takes every possible record, whatever its checksum: a mutation would never get past that.
+/// Indexes every record regardless of its checksum, which a mutation would never get past.
 fn index(mut bytes: &[u8]) -> Index {
     let mut index = Index::default();
     while let Some((head, rest)) = bytes.split_first_chunk::<HEAD_BYTES>()

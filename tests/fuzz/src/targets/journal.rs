@@ -67,7 +67,7 @@ struct State {
     acknowledged: usize,
 }
 
-/// All states, and all records in the end.
+/// A valid journal: its state after each sync, and all its records.
 struct Written {
     states: Vec<State>,
     records: Vec<(u64, Record)>,
@@ -160,8 +160,8 @@ pub fn damage(data: &[u8]) {
     let found = read_found(&dir, JOB);
     let records = &found.replay.records;
     assert!(written.records.starts_with(records), "never other data: {found:?}");
-    // The header of a segment just begun was changed to that of a newer dc or another job: no torn write does
-    // that, and refusing the segment loses nothing.
+    // The header of a just-started segment was changed to that of a newer dc or another job: no torn write does that,
+    // and rejecting the segment loses nothing.
     let is_foreign = matches!(&found.error, Some(JournalError::Header { segment, .. }) if durable(*segment as usize - 1).is_none());
     // A whole record in the wrong place: no torn write does that either.
     let is_stray = is_misplaced && matches!(&found.error, Some(JournalError::Corrupt { .. }));

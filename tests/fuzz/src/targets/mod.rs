@@ -25,9 +25,9 @@ pub struct Target {
     pub run: fn(&[u8]),
     /// Initial inputs, made by dc's own encoders.
     pub seeds: fn() -> Vec<Vec<u8>>,
-    /// Memory limit: this multiple of the input's length …
+    /// The memory limit's multiple of the input's length.
     pub times_input: usize,
-    /// … plus this many bytes for tables and read buffers.
+    /// The memory limit's constant part, for tables and read buffers.
     pub free_bytes: usize,
 }
 
@@ -205,7 +205,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "item_log", run: items::log, seeds: items::logs, times_input: 64, free_bytes: FREE_BYTES },
 ];
 
-/// The target of this name.
+/// Looks up a target by name.
 #[must_use]
 pub fn target(name: &str) -> Option<&'static Target> {
     TARGETS.iter().find(|target| target.name == name)

@@ -1,4 +1,5 @@
-//! The records 56 to 63 of a scheduler's journal (books, cron tables, notifications), and their part of a snapshot.
+//! Fuzz target for the auxiliary records 56 to 63 of a scheduler's journal (accounting, cron tables, notifications),
+//! and their part of a snapshot.
 
 use dc_model::cluster::books::Entry;
 use dc_model::cluster::{ClusterRecord, Wants, cron};
@@ -8,7 +9,7 @@ use dcsched::daemon::Noted;
 use dcsched_books::note::{Clock, Note, Used};
 
 const JOB: u64 = 7;
-/// Types that stand for decisions of that job, which notes take effect with.
+/// Pseudo record types for decisions of the job, with which auxiliary records take effect.
 const DONE: u16 = 0;
 const ENDED: u16 = 1;
 

@@ -59,7 +59,7 @@ pub fn headers() -> Vec<Vec<u8>> {
 
 const KERNEL: ContentHash = ContentHash(0x0102_0304_0506_0708);
 
-/// A cost file: what was learned of a kernel.
+/// Fuzzes a cost file, which stores a kernel's measurements.
 pub fn cost(data: &[u8]) {
     let Some((how, file)) = data.split_first() else { return };
     let mut file = file.to_vec();

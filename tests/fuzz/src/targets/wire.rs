@@ -32,7 +32,7 @@ fn only_frame(bytes: &[u8]) -> (u8, Vec<u8>) {
     frame
 }
 
-/// A stream that arrives in pieces (the first byte is their length) yields the same frames as in one piece,
+/// A stream that arrives in chunks (the first byte is their length) yields the same frames as when it arrives at once,
 /// and only an invalid length ends it.
 pub fn frames(data: &[u8]) {
     let Some((piece, stream)) = data.split_first() else { return };
