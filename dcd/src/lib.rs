@@ -1,4 +1,4 @@
-//! The node's part of dc. It only carries out orders: scheduling decisions are made elsewhere.
+//! The node daemon of dc. It only carries out orders; scheduling decisions are made elsewhere.
 //!
 //! Imports point one way: [`daemon`] → [`data`] → [`starter`]. [`doctor`] stands alone.
 

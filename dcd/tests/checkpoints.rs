@@ -39,7 +39,7 @@ fn damage(job: &Job, which: Restart) {
     std::fs::write(path, bytes).unwrap();
 }
 
-/// A launch that prints the checkpoints it was told to restart from.
+/// A launch that prints the checkpoints from which it is to restart.
 fn asking(attempt: u32, before: Option<Restart>) -> Launch {
     let script = "echo \"$DC_RESTART_FROM\"; echo \"$DC_RESTART_FROM_OLDER\"; exit 1";
     Launch { attempt: Attempt(attempt), before, ..shell(ONE.0, script) }
@@ -144,7 +144,7 @@ fn all_but_the_last_two_valid_ones_go_as_they_are_written() {
     assert_eq!(listed(&job), [at(1, 5), at(1, 6), at(1, 7)]);
     job.stop(ONE.0, 1, 9);
     assert_eq!(job.ended_fully(ONE.0), (Outcome::Signalled(9), true));
-    // Half-written files of a dead attempt are removed before the next one begins.
+    // Half-written files of a dead attempt are removed before the next one starts.
     let rest = job.dir.path().join("ckpt/00000001").join(format!("{}rest", dc_spool::files::TMP_PREFIX));
     std::fs::write(&rest, "half").unwrap();
     assert_eq!(asked(&mut job, asking(2, None)).0, Some(at(1, 7)));

@@ -41,7 +41,7 @@ fn a_described_machine_is_drawn() {
     assert_eq!(machine["cores"].as_array().unwrap().len(), 8);
     assert_eq!(machine["cores"][7]["cpus"], serde_json::json!([14, 15]));
     assert_eq!((&machine["cores"][7]["package"], &machine["cores"][7]["numa"]), (&1.into(), &3.into()));
-    // The same from dc.toml, restricted to some of its CPUs.
+    // The topology from dc.toml, restricted to some of its CPUs.
     let toml = "[node]\ntopology = \"synthetic:pack:2 numa:2 l3:1 core:2 pu:2\"\ncpus = \"0-3,14\"\n";
     fs::write(tmp.path().join("dc.toml"), toml).unwrap();
     let (part, _) = json(tmp.path(), &["--print-topology", "--json"]);

@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 
 const STEPS: u64 = 40;
 const EVERY: u64 = 4;
-/// The step at which the kernel waits to be killed, if told to.
+/// The step at which the kernel waits to be killed, if `HALT_AT` is set.
 const HALT: u64 = 24;
 
 /// Computes a sum step by step. `HALT_AT` names a file to create at step `HALT`, where the kernel then waits;
@@ -108,7 +108,7 @@ impl Three {
         Self { _tmp: tmp, _sched: sched, nodes: it.0, talks: it.1, addresses: it.2 }
     }
 
-    /// Tells these nodes each other's addresses.
+    /// Sends these nodes each other's addresses.
     fn tell(&mut self, of: &[usize]) {
         let nodes: Vec<NodeAddress> = of.iter().map(|i| self.addresses[*i].clone()).collect();
         for i in of {
@@ -134,7 +134,7 @@ fn undisturbed(three: &mut Three, dir: &Path) -> Vec<u8> {
 
 const PARTNER: &str = "[checkpoints]\nkeep = \"partner\"";
 
-/// Runs on node `a` up to step `HALT`, kills `a`, and restarts on node `on`. `spoil` may damage the copies.
+/// Runs on node `a` up to step `HALT`, kills `a`, and restarts on node `on`. `corrupt` may damage the copies.
 fn goes_on(on: usize, spoil: impl FnOnce(&Three, JobUuid)) -> String {
     let dir = tempfile::tempdir().unwrap();
     let mut three = Three::new(PARTNER);

@@ -1,4 +1,4 @@
-//! What a dcd leaves half done when it is killed does not hold up the next one.
+//! Work that a killed dcd leaves half done does not block the next dcd.
 #![allow(clippy::unwrap_used)]
 
 mod cluster;

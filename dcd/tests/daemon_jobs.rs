@@ -159,7 +159,7 @@ fn bindings_of_a_described_machine_are_told_and_not_applied() {
     assert!(own.contains(read("bound").trim()), "{}", read("bound"));
 }
 
-/// A mounted file system that is unmounted with its test.
+/// Unmounts a file system when dropped.
 struct Mounted(std::path::PathBuf);
 
 impl Drop for Mounted {

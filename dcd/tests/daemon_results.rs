@@ -247,7 +247,7 @@ fn result(bytes: u64, piece: &[u8]) -> ToData {
     ToData::Result { index: 0, dtype, layout, values_per_cell: 1, bytes, piece: piece.to_vec() }
 }
 
-/// A result to request from a fake node, and the place to store it.
+/// A result to request from a fake node, and the store to receive it.
 fn asked(content: &[u8]) -> (tempfile::TempDir, JobUuid, Results, Wanted) {
     let here = tempfile::tempdir().unwrap();
     let job = new_job();

@@ -255,7 +255,7 @@ fn the_last_to_attach_has_the_streams_until_it_is_gone() {
     assert!(matches!(first.wait(DEADLINE).unwrap(), Some(StreamEvent::From(_))));
     let mut second = Stream::dial(&local(&register.address), job.uuid, None).unwrap();
     assert!(matches!(second.wait(DEADLINE).unwrap(), Some(StreamEvent::From(_))));
-    // `first` may attach to the output again before it is told that another command has it.
+    // `first` may attach to the output again before it learns that another command has it.
     let mut told = std::iter::repeat_with(|| first.wait(DEADLINE).unwrap());
     let other = told.find(|told| !matches!(told, Some(StreamEvent::From(_))));
     assert_eq!(other, Some(Some(StreamEvent::Elsewhere)));

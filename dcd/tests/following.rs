@@ -1,5 +1,5 @@
-//! Launches that wait for another attempt: they start only when it has ended, at once if it already has, and
-//! never if they are stopped first.
+//! Prelaunched attempts: they start only when their predecessor has ended, at once if it already has, and never if they
+//! are stopped first.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
@@ -150,7 +150,7 @@ fn one_that_is_killed_on_its_way_to_its_exec_has_ended() {
     assert_eq!(job.ended(2), Outcome::Exited(4));
 }
 
-/// Its CPUs went offline after they were chosen: it runs unbound, like one that was not prepared ahead.
+/// The attempt's CPUs went offline after they were chosen: it runs unbound, like one that was not prelaunched.
 #[test]
 fn one_whose_cpus_are_gone_runs_elsewhere() {
     let mut job = waiting();

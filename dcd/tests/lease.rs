@@ -31,7 +31,7 @@ fn stubborn(job: &mut Served) -> Vec<i32> {
         "setsid sh -c 'trap \"\" TERM; echo $$ > deep; setsid sleep 600 & wait; wait' & wait; exec sleep 600";
     job.run(2, deep);
     job.run(3, "kill -STOP $$; exec sleep 600");
-    // Prepared ahead, and held until another attempt ends.
+    // Prelaunched, and held until another attempt ends.
     let mut held = shell(4, "touch went");
     held.after = Some((SubtaskId(0), Attempt(1)));
     job.launch(held);
@@ -112,7 +112,7 @@ fn without_a_first_one_it_ends_too() {
     let (_, outcome, stopped) = job.ended(0, 1);
     assert_eq!((outcome, stopped), (Outcome::Signalled(9), true));
     assert!(!process::lives(pid));
-    // Nobody acknowledges: the starter gives up its reports after ten leases, and removes its files.
+    // Nobody acknowledges: the starter drops its reports after ten leases, and removes its files.
     assert_eq!(lost(&mut job), Lost::Ended);
     job.wait_gone();
 }
@@ -257,7 +257,7 @@ fn paused() -> (Served, i32) {
     }));
     job.run(0, "exec sleep 600");
     let pid = job.started(0);
-    // The pause ends the attempts that have not begun.
+    // The pause ends the attempts that have not started.
     job.launch(Launch { after: Some((SubtaskId(0), Attempt(1))), ..shell(1, "true") });
     job.lease(LEASE);
     job.ended(1, 1);
@@ -298,7 +298,7 @@ fn sigterm_stops_the_ranks_and_ends_a_starter_without_a_client() {
     assert!(job.path("saved1").exists());
 }
 
-/// Where Slurm follows processes by their parents, it signals the rank, then the starter, then dcd.
+/// Where Slurm tracks processes by parentage, it signals the rank, then the starter, then dcd.
 #[test]
 fn in_slurm_a_terminated_rank_is_reported_as_stopped_and_after_the_stop_of_dcd() {
     let mut job = Served::in_slurm();

@@ -125,7 +125,7 @@ fn a_result_that_an_idle_process_could_still_write_to_is_not_committed() {
 fn the_grace_is_the_whole_groups() {
     let mut job = Job::shell();
     gate(&job, "save");
-    // The shell in front dies of the signal; the program behind it saves its state.
+    // The outer shell dies of the signal; the program that it runs saves its state.
     let program =
         "trap 'read x < save; echo saved > state; exit 0' TERM; echo ready; while :; do sleep 0.01; done";
     std::fs::write(job.dir.path().join("program"), program).unwrap();

@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// What a subtask writes, and its exit status.
+/// A script with known output and exit status for each subtask.
 const SCRIPT: &str = "i=0; while [ $i -lt 300 ]; do echo \"$1 line $i of output\"; i=$((i+1)); \
                       [ $((i % 100)) = 0 ] && sleep 0.0$(($1 % 5)); done; exit $(($1 % 7))";
 
@@ -118,7 +118,7 @@ fn without_a_reader_ranks_wait_and_the_starter_stays_small() {
 const SUBTASKS: u32 = 120;
 const LANES: usize = 8;
 
-/// What a leader has received, in a log that it appends to before it acknowledges anything.
+/// The reports and output that a leader has received, from a log that it appends to before it acknowledges anything.
 #[derive(Default)]
 struct Kept {
     told: Option<Told>,
@@ -350,7 +350,7 @@ fn kill_9_of_who_leads_changes_nothing() {
     assert_eq!(client::clean_up(uuid, &dir).unwrap(), 0, "nothing was left");
 }
 
-/// Its cores may have gone to later attempts, and a scheduler cannot adopt them all.
+/// The attempt's cores may have gone to later attempts, and a scheduler cannot adopt them all.
 #[test]
 fn an_attempt_that_has_freed_its_cores_is_not_reported_as_running() {
     let mut job = Served::with(LONG, |hello| hello.streams.stdout = Sink::Result);

@@ -166,7 +166,7 @@ fn a_reader_who_does_not_read_holds_up_nobody_else() {
     job.run(0, "yes");
     job.started(0);
     harness::proc::until("the pipe to be full", || full(&job.dir.path().join("out")));
-    // A second attempt begins its output with a marker line, which is written when the pipe has room.
+    // A second attempt starts its output with a marker line, which is written when the pipe has room.
     job.launch(Launch { attempt: Attempt(2), ..shell(1, "exec sleep 600") });
     job.started(1);
     for subtask in [1, 0] {
@@ -192,7 +192,7 @@ fn a_rank_with_a_pipe_of_its_own_that_is_full_holds_up_nobody_else() {
     assert_eq!(job.ended_fully(0), (Outcome::Signalled(9), true));
 }
 
-/// Whether a pipe takes no more.
+/// Whether a pipe is full.
 fn full(path: &std::path::Path) -> bool {
     use std::os::unix::fs::OpenOptionsExt;
     let pipe = std::fs::File::options().write(true).custom_flags(nix::libc::O_NONBLOCK).open(path).unwrap();

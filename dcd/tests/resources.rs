@@ -64,8 +64,8 @@ fn signals_are_as_a_program_expects() {
     let mut job = Job::shell();
     let rank = job.output_of("exec cat /proc/self/status");
     assert_eq!(signals(&rank, "SigBlk"), 0);
-    // Signals ignored before dcrun began stay ignored, as nohup(1) needs; SIGPIPE, which Rust ignores, does
-    // not. 32 and 33 belong to the C library.
+    // Signals ignored before dcrun started stay ignored, as nohup(1) needs; SIGPIPE, which Rust ignores, does not. 32
+    // and 33 belong to the C library.
     let ours = std::fs::read_to_string("/proc/self/status").unwrap();
     let known = |mask: u64| mask & !(0b11 << 31);
     let pipe = 1 << (nix::libc::SIGPIPE - 1);

@@ -485,7 +485,7 @@ fn input_goes_on_over_connections_and_none_is_given_twice() {
     assert_eq!(std::fs::read_to_string(job.path("got")).unwrap(), "one\ntwo\n");
 }
 
-/// Offsets that were never sent.
+/// The reader claims output offsets that were never sent.
 #[test]
 fn a_reader_that_has_what_was_not_sent_is_refused() {
     let mut job = Served::start();

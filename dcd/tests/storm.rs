@@ -27,13 +27,13 @@ type Key = (u32, u32);
 
 #[derive(Debug, Default)]
 struct Attempted {
-    /// Its outcome if nothing disturbs it; `None`: it does not end by itself.
+    /// The attempt's outcome if nothing disturbs it; `None`: it does not end by itself.
     expected: Option<Outcome>,
     stdout: String,
-    /// Whether it copies its standard input to its output.
+    /// Whether the attempt copies its standard input to its output.
     echoes: bool,
     stopped_by_us: bool,
-    /// It was signalled other than by a stop.
+    /// The attempt was signalled other than by a stop.
     disturbed: bool,
     started: bool,
     ended: Option<(Outcome, bool)>,
@@ -108,7 +108,7 @@ impl Storm {
         let after = if self.random.below(100) < 60 { self.any_live() } else { None };
         let mut script = format!("echo $$ > pid.{tag}\n");
         if let Some((subtask, attempt)) = after {
-            // The attempt it follows has ended: gone, or a zombie. One that never ran has no pid file.
+            // Its predecessor has ended: gone, or a zombie. One that never ran has no pid file.
             let ahead = format!("pid.{subtask}.{attempt}");
             writeln!(script, "if [ -s {ahead} ]; then read p < {ahead}; read s 2>/dev/null < /proc/$p/stat")
                 .unwrap();

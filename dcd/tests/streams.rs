@@ -97,7 +97,7 @@ fn nobody_reads_and_control_still_answers() {
     job.run(0, "exec yes aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa");
     job.run(1, "exec yes");
     let (flood, pid) = (job.started(0), job.starter.pid);
-    // The flooding rank blocks on a full pipe: it is asleep whenever it is looked at.
+    // The flooding rank blocks on a full pipe, so it is asleep at every check.
     let mut seen_asleep = 0;
     proc::until("the flood to stand", || {
         seen_asleep = if process::state(flood as i32) == Some('S') { seen_asleep + 1 } else { 0 };

@@ -1,5 +1,5 @@
-//! What is left when starter and dcrun were killed. Each test runs one of the parts below in a process of its
-//! own, because orphans are adopted by whole processes.
+//! Cleanup of processes that are left when starter and dcrun were killed. Each test runs one of the parts below in a
+//! process of its own, because orphans are adopted by whole processes.
 #![allow(clippy::unwrap_used, clippy::expect_used)] // A test fails by a panic.
 
 mod harness;

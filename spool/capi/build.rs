@@ -1,4 +1,4 @@
-//! Gives the shared library its soname, so that programs ask for the interface's version, not for a file.
+//! Sets the shared library's soname, so that programs link against an interface version and not a file name.
 
 fn main() {
     println!("cargo::rustc-cdylib-link-arg=-Wl,-soname,libdcspool.so.0");

@@ -1,4 +1,4 @@
-//! A domain's file, in any format: what it holds, and its identity for a resume to compare.
+//! Reads a domain file of any format, and computes the identity that a resume compares.
 
 mod datasets;
 mod frame;
@@ -25,7 +25,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use thiserror::Error;
 
-/// Why a file is not a domain.
+/// Why a file cannot be read as a domain.
 #[derive(Debug, Error)]
 pub enum DomainFileError {
     #[error(transparent)]
@@ -39,14 +39,14 @@ pub enum DomainFileError {
 pub struct DomainFile {
     pub domain: Domain,
     pub file: FileIdentity,
-    /// With the name of the variable that was taken.
+    /// The selection, with the name of the variable that was read.
     pub selection: Selection,
-    /// What the user should know of how it was read.
+    /// Notices for the user about how the file was read.
     pub notes: Vec<String>,
 }
 
 impl DomainFile {
-    /// As the job record has it.
+    /// The domain's identity, as stored in the job record.
     #[must_use]
     pub fn identity(&self) -> DomainIdentity {
         DomainIdentity {
@@ -60,11 +60,11 @@ impl DomainFile {
     }
 }
 
-/// Splits `FILE:SELECTION`. A file whose own name has colons is taken as it is, so the longest name of a file that
-/// is there counts; without one, all of it is the file's name.
+/// Splits `FILE:SELECTION`. File names may contain colons, so the longest prefix that names an existing file wins. If
+/// none exists, the whole argument is the file name.
 ///
 /// # Errors
-/// When what follows the file's name selects nothing.
+/// When the text after the file name is not a valid selection.
 pub fn split(given: &Path) -> Result<(PathBuf, Selection), SelectionError> {
     let bytes = given.as_os_str().as_bytes();
     let is_there = |path: &Path| std::fs::metadata(path).is_ok_and(|metadata| !metadata.is_dir());
@@ -74,7 +74,7 @@ pub fn split(given: &Path) -> Result<(PathBuf, Selection), SelectionError> {
         let (file, selection) = (&bytes[..at], &bytes[at + 1..]);
         let file = Path::new(OsStr::from_bytes(file));
         if is_there(file) {
-            // A name of other bytes is in no file: NetCDF has names in UTF-8.
+            // NetCDF names are UTF-8, so a name with other bytes matches nothing anyway.
             let selection = String::from_utf8_lossy(selection);
             if selection.is_empty() {
                 return Err(SelectionError::Nothing);
@@ -85,10 +85,10 @@ pub fn split(given: &Path) -> Result<(PathBuf, Selection), SelectionError> {
     Ok((given.to_owned(), Selection::default()))
 }
 
-/// Reads a domain. A pipe or the like is held in memory: its length is known only at its end.
+/// Reads a domain. A pipe or similar file is buffered in memory, because its length is known only at its end.
 ///
 /// # Errors
-/// When it cannot be read, or is no domain.
+/// When the file cannot be read or holds no domain.
 pub fn read(path: &Path, meaning: Meaning, selection: Selection) -> Result<DomainFile, DomainFileError> {
     let mut file = File::open(path)?;
     if file.metadata()?.is_file() {
@@ -156,8 +156,8 @@ fn in_memory(bytes: &[u8]) -> io::Result<File> {
     file.rewind().map(|()| file)
 }
 
-/// Reads a domain from a regular file, and no more of it than is needed: one variable of a large file. A mesh is one
-/// part.
+/// Reads a domain from a regular file, touching only what is needed, such as one variable of a large file. A mesh is
+/// read as a single part.
 ///
 /// # Errors
 /// As [`read`].
@@ -174,7 +174,8 @@ pub fn read_domain(path: &Path, meaning: Meaning, selection: Selection) -> Resul
     }
 }
 
-/// The mesh that a file and a selection mean, if they mean one. `piped`: the content of a file that is no regular one.
+/// Reads the selected mesh, or returns `None` if the file holds none. `piped`: the content, if the file is not a
+/// regular one.
 ///
 /// # Errors
 /// As [`read`].

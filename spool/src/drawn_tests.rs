@@ -1,8 +1,9 @@
-//! Bytes and tables as docs/spool-format.md draws them: each follows a comment that names it.
+//! Test helpers that extract the hex dumps and tables of docs/spool-format.md. Each follows an HTML comment that names
+//! it.
 
 const PAGE: &str = include_str!("../../docs/spool-format.md");
 
-/// The bytes of the drawing called `name`.
+/// The bytes of the hex dump called `name`.
 pub(crate) fn drawn(name: &str) -> Vec<u8> {
     let marker = format!("<!-- {name} bytes, held to the code by a test -->");
     let (_, after) = PAGE.split_once(&marker).unwrap_or_else(|| panic!("the page draws no {name}"));
@@ -10,7 +11,7 @@ pub(crate) fn drawn(name: &str) -> Vec<u8> {
     lines.flat_map(str::split_whitespace).map(|byte| u8::from_str_radix(byte, 16).unwrap()).collect()
 }
 
-/// The rows of the table called `name`, without its head; cells as they are written.
+/// The rows of the table called `name`, without its header row.
 pub(crate) fn table(name: &str) -> Vec<Vec<String>> {
     let marker = format!("<!-- {name} table, held to the code by a test -->");
     let (_, after) = PAGE.split_once(&marker).unwrap_or_else(|| panic!("the page has no table of {name}"));
@@ -33,7 +34,7 @@ pub(crate) fn type_bytes(text: &str) -> usize {
     }
 }
 
-/// Fields of a table of `at`, type and what follow each other without gaps, from `first` up to `end`.
+/// Asserts that the fields in an (offset, type, meaning) table are contiguous from `first` to `end`.
 pub(crate) fn assert_without_gaps(name: &str, first: usize, end: usize) {
     let mut at = first;
     for row in table(name) {

@@ -1,5 +1,5 @@
-//! A file's identity by length and XXH3-128: enough to detect that a kernel or a domain is not the one the
-//! job began with. It guards against mistakes, not against deliberate collisions.
+//! Identifies a file by length and XXH3-128, to detect that a kernel or domain changed since the job started. Guards
+//! against mistakes, not against deliberate collisions.
 
 use crate::files::{FileError, Op, Reason};
 use dc_model::job::{ContentHash, FileIdentity};
@@ -21,10 +21,10 @@ pub fn short(bytes: &[u8]) -> u64 {
     xxh3_64(bytes)
 }
 
-/// Reads a regular file once, a piece at a time.
+/// Computes the identity of a regular file, reading it once in chunks.
 ///
 /// # Errors
-/// When it cannot be read, or is not a regular file.
+/// When the file cannot be read, or is not a regular file.
 pub fn identify(path: &Path) -> Result<FileIdentity, FileError> {
     // A pipe must not block here.
     let open = OpenOptions::new().read(true).custom_flags(OFlag::O_NONBLOCK.bits()).open(path);
@@ -43,7 +43,7 @@ pub fn identify_bytes(path: &Path, content: &[u8]) -> FileIdentity {
     FileIdentity { path: path.to_owned(), len_bytes: content.len() as u64, hash }
 }
 
-/// XXH3-64 of the places and weights of a block's effective cells, as docs/spool-format.md defines it.
+/// XXH3-64 of the positions and weights of a block's effective cells, as docs/spool-format.md defines it.
 #[must_use]
 pub fn of_block(domain: &Domain, block: Block) -> u64 {
     let mut hasher = Xxh3::new();
@@ -63,7 +63,7 @@ fn stream(file: File) -> std::io::Result<(u64, ContentHash)> {
     each_piece(file, |_| Ok(()))
 }
 
-/// Reads a file to its end, hands each piece of it on, and gives its length in bytes and its hash.
+/// Reads a file to its end and passes each chunk to `take`. Returns the length in bytes and the hash.
 pub(crate) fn each_piece<E: From<std::io::Error>>(
     mut file: File,
     mut take: impl FnMut(&[u8]) -> Result<(), E>,

@@ -35,7 +35,8 @@ pub enum FileKind {
     Journal,
     Checkpoint,
     Result,
-    /// The identity of a scheduler's state directory. From here on the job's uuid is the cluster's.
+    /// The identity of a scheduler's state directory. For this and the following kinds, the job uuid field holds the
+    /// cluster's uuid.
     Cluster,
     /// A segment of the scheduler's journal.
     SchedulerJournal,
@@ -61,7 +62,7 @@ impl FileKind {
         }
     }
 
-    /// The version that is written, and the newest that is read.
+    /// The format version that is written, and the newest that can be read.
     #[must_use]
     pub const fn version(self) -> u16 {
         match self {
@@ -91,14 +92,14 @@ pub enum HeaderError {
     Short,
     #[error("it is not a {} of dc", .0.text())]
     Magic(FileKind),
-    /// Of a version that this dc does not know.
+    /// The file has a format version that this dc does not know.
     #[error(
         "it says that a newer dc wrote it (format {found}; this dc reads up to {known}): use that dc, or a newer one"
     )]
     Newer {
         /// The version in the file.
         found: u16,
-        /// The newest that is read here.
+        /// The newest version that this dc reads.
         known: u16,
     },
     /// The header's own CRC is wrong, or a field has an impossible value.
@@ -114,9 +115,9 @@ pub enum HeaderError {
     Content(DecodeError),
     #[error("it belongs to job {found}, not to {expected}")]
     Foreign {
-        /// The job whose file was looked for.
+        /// The job that the caller expected.
         expected: JobUuid,
-        /// The job that the file names.
+        /// The job named in the header.
         found: JobUuid,
     },
     /// The file's name does not match its header.
@@ -126,11 +127,11 @@ pub enum HeaderError {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Header {
-    /// The job it belongs to.
+    /// The job that the file belongs to.
     pub job: JobUuid,
     /// The subtask; 0 where there is none.
     pub subtask: SubtaskId,
-    /// The attempt that wrote it; 0 where there is none.
+    /// The attempt that wrote the file; 0 where there is none.
     pub attempt: Attempt,
     /// The kernel's step; the epoch of a journal segment; else 0.
     pub step: Step,
@@ -140,10 +141,10 @@ pub struct Header {
 }
 
 impl Header {
-    /// Encodes the header; `more` holds the fields specific to the kind.
+    /// Encodes the header; `extension` holds the fields specific to the kind.
     ///
     /// # Panics
-    /// When `more` is not a multiple of 8 bytes, or makes the header longer than [`HEADER_BYTES_MAX`].
+    /// When `extension` is not a multiple of 8 bytes, or makes the header longer than [`HEADER_BYTES_MAX`].
     #[must_use]
     pub fn encode(&self, kind: FileKind, more: &[u8]) -> Vec<u8> {
         let len = HEADER_BYTES + more.len();
@@ -164,11 +165,11 @@ impl Header {
         w.bytes
     }
 
-    /// Length of a file's header, from its first [`HEADER_BYTES`] bytes: how much to read for
-    /// [`Header::decode`].
+    /// Reads the header's length from a file's first [`HEADER_BYTES`] bytes: how much to read for
+    /// [`RecordFileHeader::decode`].
     ///
     /// # Errors
-    /// As [`Header::decode`], as far as these bytes tell.
+    /// As [`RecordFileHeader::decode`], as far as these bytes show.
     pub fn len_bytes(kind: FileKind, start: &[u8]) -> Result<usize, HeaderError> {
         let r = &mut Reader::new(start);
         let short = |_| HeaderError::Short;
@@ -191,7 +192,7 @@ impl Header {
     /// Decodes the header at the start of `file`; returns it, its kind's own fields, and the bytes after it.
     ///
     /// # Errors
-    /// When it is of another kind, of a newer version, or damaged.
+    /// When the file is of another kind or a newer version, or is damaged.
     pub fn decode(kind: FileKind, file: &[u8]) -> Result<(Self, &[u8], &[u8]), HeaderError> {
         let len = Self::len_bytes(kind, file)?;
         let (header, rest) = file.split_at_checked(len).ok_or(HeaderError::Short)?;

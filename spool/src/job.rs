@@ -1,4 +1,4 @@
-//! The file of a job record: all that a resume needs, written when the job begins.
+//! The job record file: everything that a resume needs, written when the job starts.
 
 use crate::files::{Dir, FileError, NewFile, shown};
 use crate::header::{FileKind, HEADER_BYTES, Header, HeaderError};
@@ -17,29 +17,29 @@ pub enum JobError {
     /// There is no job record.
     #[error("{} holds no job: it has no file `{}`", shown(.dir), layout::JOB)]
     NoJob {
-        /// Where it was looked for.
+        /// The directory that was searched.
         dir: PathBuf,
     },
-    /// It cannot be read or written.
+    /// The file cannot be read or written.
     #[error(transparent)]
     File(#[from] FileError),
     #[error("the job record {} cannot be used: {error}", shown(.path))]
     Refused { path: PathBuf, error: HeaderError },
-    /// A node's directory of a cluster's job.
+    /// The directory is one node's share of a cluster job.
     #[error("{} is a node's part of a cluster job, and cannot be resumed here: submit the job again", shown(.dir))]
     OfNode { dir: PathBuf },
-    /// It would be too long to be read back.
+    /// The record would be too long to be read back.
     #[error(
         "the job's arguments, environment and subtasks take {bytes} bytes; a job record may have {JOB_BYTES_MAX}"
     )]
     TooLong { bytes: u64 },
 }
 
-/// Writes the job record; the job exists from its rename on. The caller makes that durable by [`Dir::sync`],
+/// Writes the job record; the job exists from its rename on. The caller makes that durable with [`OpenDir::sync`],
 /// which covers the directory's other entries too.
 ///
 /// # Errors
-/// When there is a job already, the record is too long, or writing fails.
+/// When a job record already exists, the record is too long, or writing fails.
 pub fn create_unsynced(dir: &Dir, job: &JobRecord) -> Result<(), JobError> {
     Ok(write(dir, job)?.commit_noreplace_unsynced(layout::JOB)?)
 }
@@ -63,7 +63,7 @@ fn write(dir: &Dir, job: &JobRecord) -> Result<NewFile, JobError> {
 /// Reads the job record.
 ///
 /// # Errors
-/// When there is none, or it is damaged or of a newer version.
+/// When the record is missing, damaged or of a newer version.
 pub fn load(dir: &Dir) -> Result<JobRecord, JobError> {
     let bytes = match dir.read(layout::JOB, JOB_BYTES_MAX) {
         Err(error) if error.is_not_found() => return Err(JobError::NoJob { dir: dir.path().to_owned() }),
@@ -92,30 +92,31 @@ pub fn encode(job: &JobRecord) -> Vec<u8> {
 /// Decodes the complete file of a job record.
 ///
 /// # Errors
-/// When it is damaged, of another kind, or of a newer version.
+/// When the file is damaged, of another kind, or of a newer version.
 pub fn decode(bytes: &[u8]) -> Result<JobRecord, HeaderError> {
     decode_as(bytes, Lists::All)
 }
 
-/// Decodes a job record, but of its long lists only the subtasks' costs and needs.
+/// Decodes a job record, but of its long lists only the subtasks' costs and resource needs.
 pub fn decode_needs(bytes: &[u8]) -> Result<JobRecord, HeaderError> {
     decode_as(bytes, Lists::Needs)
 }
 
-/// The name of a job, from its record; nothing else of the record is read.
+/// Reads only the job's name from an encoded record.
 #[must_use]
 pub fn name_of(bytes: &[u8]) -> Option<String> {
     JobRecord::name_in(bytes.get(HEADER_BYTES..)?)
 }
 
-/// The bytes of a job record with another name; none where the bytes are no job record.
+/// Re-encodes a job record with another name. Returns `None` if `bytes` is not a job record.
 #[must_use]
 pub fn renamed(bytes: &[u8], name: &str) -> Option<Vec<u8>> {
     let record = decode(bytes).ok()?;
     Some(encode(&JobRecord { name: name.to_owned(), ..record }))
 }
 
-/// The bytes of a job record without its lists, which are not read; none where the bytes are no job record.
+/// Re-encodes a job record without its long lists, which are not decoded. Returns `None` if `bytes` is not a job
+/// record.
 #[must_use]
 pub fn shorten(bytes: &[u8]) -> Option<Vec<u8>> {
     decode_as(bytes, Lists::Costs).ok().map(|record| encode(&record))

@@ -1,4 +1,4 @@
-//! The job record: there and back, golden bytes, every cut and flip, its size.
+//! Tests of the job record: round trips, golden bytes, every truncation and bit flip, and its size.
 
 use super::*;
 use dc_model::job::{
@@ -95,7 +95,7 @@ pub(crate) fn full() -> JobRecord {
     }
 }
 
-/// All ways of saying where input comes from.
+/// A small record with this source of standard input.
 fn with_streams(stdin: InputFrom, found: Found) -> JobRecord {
     let streams = StreamOptions { stdin, found, unbuffered: true, ..StreamOptions::default() };
     JobRecord { options: JobOptions { streams, ..small().options }, ..small() }
@@ -219,7 +219,7 @@ fn plain_subtasks_cost_next_to_nothing() {
     assert!(many < 400, "{many} bytes");
 }
 
-/// A record with outputs of later kinds has them all in a section of its own, in their order.
+/// A record with newer merge kinds stores all its targets, in order, in a separate section.
 #[test]
 fn outputs_of_every_kind() {
     let target = |kind, path: &str| MergeTarget::new(kind, path);
@@ -247,12 +247,12 @@ fn outputs_of_every_kind() {
             assert_eq!(payload_of(&job), bad, "one way of writing it, byte {at}");
         }
     }
-    // The kinds of the first version stay where they were.
+    // The merge kinds of the first format version stay in their original section.
     let first = payload_of(&with(vec![target(MergeKind::Grid, "/g.npy")]));
     assert_eq!(first.len(), payload_of(&small()).len() + 1 + 4 + "/g.npy".len() + 1);
 }
 
-/// A kind of a later release is refused, and not taken for another one.
+/// A merge kind of a later release is rejected, not mistaken for another.
 #[test]
 fn an_unknown_kind_of_merge() {
     let merges = vec![MergeTarget::new(MergeKind::Max, "/j.npy")];
@@ -263,7 +263,7 @@ fn an_unknown_kind_of_merge() {
     assert!(with_payload(&payload).unwrap_err().to_string().contains("unknown kind of merge"));
 }
 
-/// The names of parameters are in a section that earlier releases pass over.
+/// Parameter names are in a section that earlier releases skip.
 #[test]
 fn names_of_parameters_add_a_section_at_the_end() {
     let plain = payload_of(&small());

@@ -1,5 +1,5 @@
-//! The names in a job's directory, written and read back. A name is read only if writing it again gives the same
-//! bytes, so that every file has one name and nothing else passes for one.
+//! Formats and parses the file names in a job's directory. A name parses only if formatting it again yields the same
+//! bytes, so every file has exactly one valid name.
 
 use dc_model::{Attempt, Restart, SubtaskId};
 use std::ffi::OsStr;
@@ -13,11 +13,11 @@ pub const CKPT: &str = "ckpt";
 /// Among a subtask's copies on another node: the list of checkpoints that are not pruned.
 pub const HELD: &str = "held";
 pub const RESULT: &str = "result";
-/// The domain, where it came from a pipe: ranks and a resume read it here.
+/// A copy of a domain that came from a pipe, for ranks and resumes to read.
 pub const DOMAIN: &str = "domain";
 /// The directory of the copies of the files of `--bcast`.
 pub const BCAST: &str = "bcast";
-/// Links by which a script finds Slurm's commands, where dc is not installed.
+/// Symlinks through which a script finds the Slurm commands where dc is not installed.
 pub const COMMANDS: &str = "slurm-commands";
 /// Mode of every directory of a job.
 pub const DIR_MODE: u32 = 0o700;
@@ -44,20 +44,20 @@ pub fn answers(segment: u32) -> String {
     format!("answers.{segment:06}")
 }
 
-/// The number of such a segment's name.
+/// Parses the segment number from the name of an answer log.
 #[must_use]
 pub fn parse_answers(name: &OsStr) -> Option<u32> {
     let text = name.to_str()?;
     number(text.strip_prefix("answers.")?).filter(|segment| answers(*segment) == text)
 }
 
-/// Directory of a subtask's checkpoints, in [`CKPT`]: `00000007`.
+/// Directory of a subtask's checkpoints, in [`CHECKPOINT_DIR`]: `00000007`.
 #[must_use]
 pub fn subtask_dir(subtask: SubtaskId) -> String {
     format!("{:08}", subtask.0)
 }
 
-/// The subtask of such a directory's name.
+/// Parses the subtask from the name of its checkpoint directory.
 #[must_use]
 pub fn parse_subtask_dir(name: &OsStr) -> Option<SubtaskId> {
     let text = name.to_str()?;
@@ -80,7 +80,7 @@ pub fn parse_checkpoint(name: &OsStr) -> Option<Restart> {
     (checkpoint(at) == text).then_some(at)
 }
 
-/// A result, in [`RESULT`]: `00000007-a000002.result`.
+/// A result, in [`RESULT_DIR`]: `00000007-a000002.result`.
 #[must_use]
 pub fn result(subtask: SubtaskId, attempt: Attempt) -> String {
     format!("{:08}-a{:06}.result", subtask.0, attempt.0)
@@ -95,7 +95,7 @@ pub fn parse_result(name: &OsStr) -> Option<(SubtaskId, Attempt)> {
     (result(subtask, attempt) == text).then_some((subtask, attempt))
 }
 
-/// Digits only: no sign, no space, no overflow.
+/// Parses digits only: no sign, no space, no overflow.
 fn number<T: std::str::FromStr>(text: &str) -> Option<T> {
     text.bytes().all(|b| b.is_ascii_digit()).then(|| text.parse().ok())?
 }

@@ -18,7 +18,7 @@ pub enum LockError {
     #[error("{} is in use{}: wait for it to end, or stop it", shown(.dir), by(*.pid))]
     Held {
         dir: PathBuf,
-        /// The owner's process number, from the lock file; it may be of another host.
+        /// The owner's pid, from the lock file; the owner may be on another host.
         pid: Option<u32>,
     },
     /// The file cannot be opened or locked.
@@ -30,7 +30,7 @@ fn by(pid: Option<u32>) -> String {
     pid.map_or_else(String::new, |pid| format!(" by the dcrun with process number {pid}"))
 }
 
-/// The lock of a job; released when dropped, or when the process ends. It is not inherited over exec.
+/// The lock of a job; released when dropped, or when the process ends. Not inherited across exec.
 #[derive(Debug)]
 pub struct Lock {
     _file: Locked,
@@ -42,7 +42,7 @@ impl Lock {
         Self::take_as(dir, &std::process::id().to_string())
     }
 
-    /// Like [`Lock::take`], and writes the owner's record to the file: one line, the process number first.
+    /// Like [`JobLock::acquire`], and writes the owner's record to the file: one line, with the pid first.
     pub fn take_as(dir: &Dir, record: &str) -> Result<Self, LockError> {
         let path = dir.path_of(layout::LOCK);
         let failed = |errno| FileError::os(Op::Lock, &path, errno);
@@ -67,14 +67,14 @@ impl Lock {
         }
     }
 
-    /// Whether the lock is held, by the system's list of locks. Takes no lock, so that looking never keeps a
-    /// dcrun out. A holder on another host or in another process namespace is not seen.
+    /// Whether /proc/locks shows the lock as held. Takes no lock, so that checking never locks a dcrun out. A holder on
+    /// another host or in another pid namespace is not seen.
     #[must_use]
     pub fn is_held(dir: &Dir) -> bool {
         !holders(dir).is_empty()
     }
 
-    /// The process of this host that holds the lock: the lock file and the system's list of locks both name it.
+    /// The pid of the local process that holds the lock, if the lock file and /proc/locks agree on it.
     #[must_use]
     pub fn holder(dir: &Dir) -> Option<u32> {
         let pid = read_pid(dir.open_file(layout::LOCK).ok()?.into_fd().into())?;
@@ -89,7 +89,7 @@ fn holders(dir: &Dir) -> Vec<String> {
     lines.filter_map(|line| line.split_ascii_whitespace().nth(4).map(str::to_owned)).collect()
 }
 
-/// Whether this line of the list is a flock on that inode: `1: FLOCK ADVISORY WRITE pid major:minor:inode 0 EOF`.
+/// Whether this line of /proc/locks is a flock on that inode: `1: FLOCK ADVISORY WRITE pid major:minor:inode 0 EOF`.
 fn locks_inode(line: &str, inode: u64) -> bool {
     let mut words = line.split_ascii_whitespace().skip(1);
     let held = words.next() == Some("FLOCK");

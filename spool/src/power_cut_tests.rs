@@ -1,6 +1,5 @@
-//! Cuts the power before every change in a job's life: acknowledged data is there afterwards, other data is
-//! complete or absent, and nothing is ever wrong data. `DC_SEED=n` gives other states, `DC_STATES=n` more of
-//! them.
+//! Simulates a power cut before every disk change in a job's life. Afterwards acknowledged data must be present, other
+//! data complete or absent, and nothing wrong. `DC_SEED=n` selects other disk states, `DC_STATES=n` more of them.
 
 use crate::checkpoint::{Checkpoints, Region};
 use crate::fakes::PowerCut;
@@ -38,7 +37,7 @@ fn at(step: u64) -> Restart {
     Restart { attempt: Attempt(1), step }
 }
 
-/// A job's life, two epochs of it, until something fails.
+/// Runs a job through two epochs, until an operation fails.
 fn live(
     disk: &Arc<PowerCut>,
     path: &Path,
@@ -81,7 +80,7 @@ fn check(path: &Path, job: &JobRecord, records: &[(u64, Record)], acked: Acknowl
     let resumed = match Spool::resume(path) {
         Ok(resumed) => resumed,
         Err(error) if acked.is_removing => {
-            // Its results were delivered: what is left of it is no job any more, and is reported as such.
+            // The results were delivered: the remains are not a job any more, and are reported as such.
             drop(error);
             return;
         }
@@ -122,7 +121,7 @@ fn check(path: &Path, job: &JobRecord, records: &[(u64, Record)], acked: Acknowl
     if meta.is_some() {
         assert_eq!(results.open_verified(SUBTASK, Attempt(1)).unwrap().meta().len, MEMORY_BYTES as u64);
     }
-    // The records that were read are there again, with those added to them.
+    // A second resume returns the same records, plus the one appended.
     drop((writer, resumed.spool));
     let again = Spool::resume(path).unwrap().replay.records;
     assert_eq!(again.len(), resumed.replay.records.len() + 1);

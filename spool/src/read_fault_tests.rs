@@ -1,6 +1,5 @@
-//! Makes every read call fail in turn, once and for good, in everything the spool does: each operation
-//! returns the right data or an error, nothing on disk changes, and no good checkpoint is removed because it
-//! could not be read.
+//! Makes each read call of each spool operation fail in turn, once and permanently. Each operation must return the
+//! right data or an error, change nothing on disk, and never remove a good checkpoint because it could not be read.
 
 use crate::checkpoint::{Checkpoints, Region, RegionMut};
 use crate::fakes::{FailingDisk, Fault};
@@ -81,7 +80,7 @@ impl Sample {
         dir.join(layout::checkpoint(at(step)))
     }
 
-    /// All files and what is in them, but for the lock's, which names its last holder.
+    /// The contents of all files except the lock file, which names its last holder.
     fn files(&self) -> BTreeMap<PathBuf, Vec<u8>> {
         fn walk(dir: &Path, all: &mut BTreeMap<PathBuf, Vec<u8>>) {
             for entry in std::fs::read_dir(dir).unwrap() {
@@ -99,8 +98,8 @@ impl Sample {
     }
 }
 
-/// Runs `act` with a fault at read 0, 1, 2 … until a run meets none. `act` returns whether it succeeded, and
-/// panics on a wrong result. `is_kept`: nothing on disk changes, so that one sample serves all runs.
+/// Runs `act` with a fault at read 0, 1, 2 … until a run hits none. `act` returns whether it succeeded, and panics on a
+/// wrong result. `is_read_only`: nothing on disk changes, so one sample serves all runs.
 fn with_every_fault(
     what: &str,
     faults: &[Fault],
@@ -264,7 +263,7 @@ fn a_new_job_is_there_or_nothing_is() {
     });
 }
 
-/// A single failing read costs no work: it is retried before a checkpoint is passed over.
+/// A single failing read loses no work: it is retried before a checkpoint is skipped.
 #[test]
 fn a_passing_error_sends_nobody_back() {
     let sample = Sample::new();
@@ -291,7 +290,7 @@ fn a_passing_error_sends_nobody_back() {
     println!("trust: reads made to fail once, the newest checkpoint chosen all the same: {listed} calls");
 }
 
-/// A set of one subtask's checkpoints: chosen and pruned by the same rules.
+/// Checkpoint sets, here of one subtask, are chosen and pruned by the same rules as single checkpoints.
 #[test]
 fn a_set_is_chosen_that_is_valid_and_the_newest_outlive_every_prune() {
     let faults = [&FAULTS[..], &[Fault::Flipped]].concat();

@@ -1,5 +1,5 @@
-//! A record file (checkpoint or result) opened for reading: its length is checked against its header, and its
-//! payload against the CRC, with only a piece of it in memory at a time.
+//! Reads a record file (checkpoint or result). Checks the length against the header and the payload against the CRC,
+//! one chunk in memory at a time.
 
 use crate::files::{Dir, FileError, Linux, ReadFile, shown};
 use crate::header::{FileKind, HEADER_BYTES, Header, HeaderError};
@@ -14,10 +14,10 @@ pub(crate) const PIECE_BYTES: usize = 256 << 10;
 /// Why a record file cannot be used.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum RecordError {
-    /// It could not be read.
+    /// The file could not be read.
     #[error("{0}")]
     File(#[from] FileError),
-    /// It is damaged, or not the expected file.
+    /// The file is damaged, or is not the expected one.
     #[error("{} {} cannot be used: {why}", .kind.text(), shown(.path))]
     Refused { kind: FileKind, path: PathBuf, why: HeaderError },
 }
@@ -29,7 +29,7 @@ impl RecordError {
         matches!(self, Self::File(error) if error.is_not_found())
     }
 
-    /// Whether reading it later would fail too: it is gone, refused, or the disk cannot read it.
+    /// Whether a retry would fail too: the file is missing or invalid, or the disk cannot read it.
     #[must_use]
     pub fn is_lasting(&self) -> bool {
         match self {
@@ -39,7 +39,7 @@ impl RecordError {
     }
 }
 
-/// An opened record file of which the header is good and the length is right; the payload is not verified yet.
+/// An open record file with a valid header and the right length. The payload is not verified on opening.
 #[derive(Debug)]
 pub struct RecordFile {
     file: ReadFile,
@@ -51,10 +51,10 @@ pub struct RecordFile {
 }
 
 impl RecordFile {
-    /// Opens a name in a directory.
+    /// Opens the file `name` in `dir`.
     ///
     /// # Errors
-    /// When it cannot be read, its header is not good, or it is longer or shorter than that says.
+    /// When the file cannot be read, its header is invalid, or its length differs from the header's.
     pub fn open(dir: &Dir, name: &str, kind: FileKind) -> Result<Self, RecordError> {
         Self::of(dir.open_file(name)?, dir.path_of(name), kind)
     }
@@ -115,12 +115,12 @@ impl RecordFile {
         self.payload_at
     }
 
-    /// The error that refuses this file for the given reason.
+    /// Builds the error that rejects this file for the given reason.
     pub(crate) fn refused(&self, why: HeaderError) -> RecordError {
         RecordError::Refused { kind: self.kind, path: self.path.clone(), why }
     }
 
-    /// Fills `out` from the payload, `at` bytes into it.
+    /// Fills `out` from the payload, starting at offset `at`.
     ///
     /// # Errors
     /// When the disk fails, or the file has become shorter.

@@ -1,4 +1,4 @@
-//! dcspool as one looks into a job's directory: ls, verify, dump, on whole and on damaged ones.
+//! Tests of `dcspool ls`, `verify` and `dump` on intact and damaged job directories.
 #![allow(clippy::unwrap_used)]
 
 use dc_model::job::{JobOptions, JobRecord, Subtasks};
@@ -18,7 +18,7 @@ const AT: Restart = Restart { attempt: Attempt(1), step: 120 };
 struct Job {
     _tmp: tempfile::TempDir,
     path: PathBuf,
-    /// `Some` while the job is held.
+    /// `Some` while the job's lock is held.
     owner: Option<(Spool, Writer)>,
 }
 

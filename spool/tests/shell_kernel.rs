@@ -1,4 +1,4 @@
-//! dcspool as a shell kernel uses it: by hand, and as a rank of a job.
+//! Tests of dcspool as a shell kernel uses it: standalone, and as a rank of a job.
 #![allow(clippy::unwrap_used)]
 
 use dc_kit::text;
@@ -21,7 +21,7 @@ struct Shell {
 }
 
 impl Shell {
-    /// A kernel run by hand: no variables are set, and it has its own directory.
+    /// A standalone kernel: no variables are set, and it has its own directory.
     fn by_hand() -> Self {
         Self { dir: tempfile::tempdir().unwrap(), vars: Vec::new() }
     }
@@ -73,7 +73,7 @@ impl Shell {
     }
 }
 
-/// Input longer than a pipe's buffer and than a piece.
+/// Input longer than a pipe's buffer and than one write chunk.
 fn long() -> Vec<u8> {
     (0..1_000_003u32).map(|i| (i % 241) as u8).collect()
 }

@@ -1,5 +1,5 @@
-//! `dcd adopt`: runs a command as a subreaper. Starters leave their dcd; a batch system that follows processes by
-//! their parents finds them below that command.
+//! `dcd adopt`: runs a command as a subreaper. Starters detach from their dcd, so a batch system that tracks processes
+//! by parentage finds them below this command.
 
 use super::Failed;
 use dc_spool::files::shown;

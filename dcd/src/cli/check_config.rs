@@ -1,4 +1,4 @@
-//! `dcd --check-config`: reads dc.toml and prints the settings in force on this node.
+//! `dcd --check-config`: reads dc.toml and prints this node's effective settings.
 
 use super::Failed;
 use super::node::NodeArgs;

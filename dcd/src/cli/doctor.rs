@@ -10,7 +10,7 @@ use dcd::doctor::{self, Facts, Finding};
 use serde_json::json;
 use std::io::Write;
 
-/// Exit status if something required is missing.
+/// Exit status if a requirement is not met.
 const UNFIT: u8 = 1;
 
 #[derive(clap::Args, Debug)]
@@ -22,7 +22,7 @@ pub struct Args {
     json: bool,
 }
 
-/// Runs the checks and prints the findings. Call it while there is only one thread.
+/// Runs the checks and prints the findings. Must be called while the process has only one thread.
 pub fn run(args: &Args, out: &mut dyn Write) -> Result<u8, Failed> {
     let node = args.node.of(&args.node.load()?)?;
     dc_link::become_owner(&node.state)?;
@@ -47,7 +47,7 @@ pub fn run(args: &Args, out: &mut dyn Write) -> Result<u8, Failed> {
     Ok(if is_fit { exit::OK } else { UNFIT })
 }
 
-/// As JSON; dcd(8) lists the fields.
+/// The findings as JSON; dcd(8) lists the fields.
 fn object(name: &str, facts: &Facts, findings: &[Finding], is_fit: bool) -> serde_json::Value {
     let abilities = Abilities::of(&facts.groups);
     let kill = match abilities.kill {

@@ -34,11 +34,11 @@ pub struct Args {
 
 struct Given {
     token: Token,
-    /// Not a secret token but the public word of `dcsched trust`: the key is already trusted.
+    /// True if the input was the public word of `dcsched trust`, not a secret token: the key is already trusted.
     is_word: bool,
 }
 
-/// Joins, and writes the peers file.
+/// Joins the cluster, and writes the peers file.
 pub fn run(args: &Args, out: &mut dyn Write) -> Result<u8, Failed> {
     let given = read_token(&args.token)?;
     let member = args.member.member()?;
@@ -140,7 +140,7 @@ enum Ended {
 }
 
 impl Ended {
-    /// The error text. `by_hand`: the command that makes the scheduler trust the key, if no token was given.
+    /// Formats the error. `trust_command`: the command that makes the scheduler trust the key, if no token was given.
     fn told(self, by_hand: Option<String>) -> String {
         match (self, by_hand) {
             (Self::Link(LinkError::JoinRefused(JoinRefused::NotAccepted)), Some(by_hand)) => {
@@ -160,7 +160,7 @@ impl Ended {
 fn settings(has_successor: bool) -> Result<Settings, Failed> {
     let rules = Rules::new(&[]).map_err(|error| Failed::own(error.to_string()))?;
     let usual = Settings::new(dc_model::VERSIONS, Arc::new(rules));
-    // A leader that falls silent after its greeting is soon replaced.
+    // A leader that falls silent after its handshake is soon replaced.
     Ok(if has_successor { Settings { idle_ns: usual.handshake_ns, ..usual } } else { usual })
 }
 

@@ -1,5 +1,5 @@
-//! Which key `keygen` and `join` refer to: this node's, this user's, or this host's as a submit host that
-//! vouches for its users.
+//! Selects the key that `keygen` and `join` use: this node's, this user's, or this host's as a submit host that vouches
+//! for its users.
 
 use super::Failed;
 use super::node::{NodeArgs, host};
@@ -20,7 +20,7 @@ pub struct MemberArgs {
     submit: bool,
 }
 
-/// A future member of the cluster.
+/// The node, user or submit host that is about to join the cluster.
 #[derive(Debug)]
 pub struct Member {
     pub role: Role,

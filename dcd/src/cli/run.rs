@@ -12,7 +12,7 @@ pub struct Args {
     pub node: NodeArgs,
 }
 
-/// Serves until a signal asks for the end.
+/// Runs the daemon until a signal stops it.
 pub(super) fn run(args: &NodeArgs) -> Result<u8, Failed> {
     let config = args.load()?;
     let node = args.of(&config)?;

@@ -12,7 +12,7 @@ use std::io::Write;
 
 const SYNTHETIC: &str = "synthetic:";
 
-/// Prints the topology. Call it while there is only one thread.
+/// Prints the topology. Must be called while the process has only one thread.
 pub fn run(args: &NodeArgs, typed: Option<&str>, is_json: bool, out: &mut dyn Write) -> Result<u8, Failed> {
     let mut cpus = None;
     let source = match typed {
@@ -45,7 +45,7 @@ pub fn run(args: &NodeArgs, typed: Option<&str>, is_json: bool, out: &mut dyn Wr
     Ok(exit::OK)
 }
 
-/// Selects the machine that a node's configuration names. Call it while there is only one thread.
+/// Selects the machine that a node's configuration names. Must be called while the process has only one thread.
 pub fn source(topology: &Topology) -> Source {
     match topology {
         Topology::Auto => prepare_environment(),
@@ -53,7 +53,7 @@ pub fn source(topology: &Topology) -> Source {
     }
 }
 
-/// The cores for jobs: restricted to these CPUs, if dc.toml names any.
+/// Discovers the cores for jobs, restricted to `cpus` if dc.toml names any.
 pub fn found(source: &Source, cpus: Option<&CpuSet>) -> Result<Found, TopologyError> {
     let found = discover(source)?;
     match cpus {
@@ -62,7 +62,7 @@ pub fn found(source: &Source, cpus: Option<&CpuSet>) -> Result<Found, TopologyEr
     }
 }
 
-/// As JSON; dcd(8) lists the fields.
+/// The topology as JSON; dcd(8) lists the fields.
 fn object(found: &Found) -> Value {
     let topology = &found.topology;
     let cpus = |set: &CpuSet| set.iter().collect::<Vec<u32>>();

@@ -18,7 +18,8 @@ use std::time::Duration;
 /// The file with the number of the last starter started in a directory.
 pub const NUMBER: &str = "starter";
 const NUMBER_BYTES_MAX: u64 = 64;
-/// A starter that receives no lease ends after this time: its dcd died, and the next one looked before it listened.
+/// A starter that receives no lease exits after this time: its dcd died, and the next one scanned for starters before
+/// this one listened.
 const FIRST_LEASE: Duration = Duration::from_secs(30);
 /// Lowest expected speed of copying a job's files to its starter: extends the time until the first lease.
 const FILE_BYTES_A_SECOND: u64 = 16 << 20;
@@ -36,12 +37,12 @@ impl From<StartError> for Refusal {
     }
 }
 
-/// What is needed to open a job.
+/// The parameters for opening a job on this node.
 #[derive(Clone, Debug)]
 pub struct Opening {
     /// The job's directory on this node.
     pub job_dir: JobDir,
-    /// Directory of dcd's own notes on other users' starters.
+    /// Directory in which dcd records the numbers of other users' starters.
     pub numbers_dir: PathBuf,
     /// The encoded job record.
     pub record: Vec<u8>,
@@ -50,7 +51,7 @@ pub struct Opening {
     pub exe: PathBuf,
     /// The shared directory for checkpoints and results, if they are kept there.
     pub shared: Option<PathBuf>,
-    /// The job's own directory for them, if it has one.
+    /// The job's own directory for checkpoints and results, if it has one.
     pub named: Option<PathBuf>,
     /// Whether ranks are bound to their CPUs.
     pub binds: bool,
@@ -136,7 +137,8 @@ fn begin(what: &Opening) -> Result<u64, String> {
     note(what, what.number)
 }
 
-/// A starter that an earlier dcd spawned just before it died may win the lock. It has no job yet, and serves as well.
+/// Treats a lost race as success: a starter that an earlier dcd spawned just before it died may win the lock. That
+/// starter has no job yet, and serves as well.
 fn or_rival(what: &Opening, started: Result<(), StartError>) -> Result<(), StartError> {
     match started {
         Err(StartError::Ended { .. }) if what.job_dir.life().is_ok_and(|life| life == Life::Alive) => Ok(()),
@@ -144,7 +146,7 @@ fn or_rival(what: &Opening, started: Result<(), StartError>) -> Result<(), Start
     }
 }
 
-/// Like `begin`, for another user's job: the starter creates the directory's content. The job's record stays
+/// Like `ensure_starter`, for another user's job: the starter creates the directory's content. The job's record stays
 /// with dcsched, as nothing on the node needs it.
 fn begin_others(what: &Opening, files: &Files, bytes: u64) -> Result<u64, Refusal> {
     let said = |error: std::io::Error| format!("{}: {error}", escaped(what.job_dir.dir()));
@@ -174,7 +176,7 @@ fn begin_others(what: &Opening, files: &Files, bytes: u64) -> Result<u64, Refusa
     begun
 }
 
-/// Saves the number of a starter that runs, before it gets any order, and returns it. The file is not synced: a crash of
+/// Saves the number of a running starter, before it gets any order, and returns it. The file is not synced: a crash of
 /// the host that loses it also ends the starter.
 fn note(what: &Opening, number: u64) -> Result<u64, String> {
     let (dir, name) = number_file(&what.job_dir, &what.numbers_dir);
@@ -200,7 +202,7 @@ pub fn number(job_dir: &JobDir, numbers_dir: &Path) -> Option<u64> {
     std::str::from_utf8(&bytes).ok()?.strip_suffix('\n')?.parse().ok()
 }
 
-/// Removes notes on starters of jobs without a directory: left if dcd was killed between the two removals.
+/// Removes starter-number files of jobs without a directory, which remain if dcd was killed between the two removals.
 pub fn sweep_numbers_dir(numbers_dir: &Path, jobs: &Path) {
     for entry in std::fs::read_dir(numbers_dir).into_iter().flatten().flatten() {
         if std::fs::symlink_metadata(jobs.join(entry.file_name()).with_extension(""))
@@ -215,7 +217,7 @@ pub fn sweep_numbers_dir(numbers_dir: &Path, jobs: &Path) {
 /// runs here. Returns the files that were left because they are not dc's.
 ///
 /// # Errors
-/// One line for the log; retry later.
+/// A message for the log; the caller retries later.
 pub fn clean_up(what: &Cleanup, numbers_dir: &Path) -> Result<Vec<PathBuf>, String> {
     let path = what.job_dir.dir();
     let is_there =
@@ -223,7 +225,7 @@ pub fn clean_up(what: &Cleanup, numbers_dir: &Path) -> Result<Vec<PathBuf>, Stri
     if is_there() {
         let said = |error: std::io::Error| format!("{}: {error}", escaped(path));
         let mut life = what.job_dir.clean_up(what.by_force).map_err(said)?;
-        // A starter that was told to end has closed its connection, and ends soon.
+        // A starter that was ordered to exit has closed its connection, and exits soon.
         for _ in 0..ENDING_LOOKS_MAX {
             if life != Life::Alive || !what.job_dir.is_other_users() {
                 break;

@@ -29,7 +29,7 @@ pub(super) struct Waiting {
 
 #[derive(Debug)]
 struct Queue {
-    /// The fetch that the queue waits for.
+    /// The number of the fetch that the queue waits for.
     number: u64,
     /// How many orders at the front of the queue this fetch is for.
     first: usize,
@@ -95,7 +95,7 @@ pub(super) fn begin(
 }
 
 impl Daemon {
-    /// The fetch has finished: passes on the orders that waited for it.
+    /// Handles a finished checkpoint fetch: forwards the orders that waited for it.
     pub(super) fn on_brought(&mut self, job: JobUuid, number: u64, now: u64) {
         if self.system.waiting.by_job.get(&job).is_none_or(|queue| queue.number != number) {
             return;
@@ -120,7 +120,7 @@ impl System {
         self.copies.store().clone()
     }
 
-    /// Has a result copied, or remembers a failure.
+    /// Queues a successful attempt's result for copying, or records a failed attempt.
     pub(super) fn note_ended(&mut self, job: JobUuid, report: &FromStarter) {
         let FromStarter::Ended { subtask, attempt, outcome, ran_ns, stopped, .. } = *report else { return };
         if outcome.success() {

@@ -8,7 +8,7 @@ use dc_host::topology::TopologyError;
 use std::io;
 use thiserror::Error;
 
-/// Each message is one line: what failed, where, and what to do.
+/// Why dcd cannot start. Each message is one line: what failed, where, and what to do.
 #[derive(Debug, Error)]
 pub enum DaemonError {
     #[error(transparent)]

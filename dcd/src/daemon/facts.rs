@@ -13,7 +13,7 @@ use dc_model::cluster::node::{Incarnation, LimitModes, Register};
 use std::collections::BTreeSet;
 use std::fs;
 
-/// Facts that do not change while dcd runs.
+/// Properties of this node that do not change while dcd runs.
 #[derive(Clone, Debug)]
 pub struct Facts {
     found: Found,
@@ -54,7 +54,7 @@ impl Facts {
         self.incarnation
     }
 
-    /// The first message to a scheduler.
+    /// Builds the registration, the first message to a scheduler.
     #[must_use]
     pub fn register(&self, settings: &Settings, address: &str, state: &StateDir) -> Register {
         let topology = self.found.topology.clone();
@@ -79,7 +79,7 @@ impl Facts {
             synthetic: settings.synthetic,
             speed_permille: settings.speed_permille,
             memory_max_bytes: settings.memory_max_bytes,
-            // Its availability was checked at the start.
+            // The kill mode's availability was checked at startup.
             kill: self.abilities.choose(settings.kill).unwrap_or(self.abilities.kill),
             limits: LimitModes {
                 memory: enforced.memory,
@@ -137,7 +137,7 @@ fn parse_available(text: &str) -> Option<u64> {
     line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()?.checked_mul(1024)
 }
 
-/// How full a directory's disk is, in percent.
+/// Starts sampling how full a directory's disk is, in percent.
 pub fn watch_disk(dir: std::path::PathBuf) -> dc_spool::files::Sampler<u8> {
     const INTERVAL: std::time::Duration = std::time::Duration::from_secs(5);
     dc_spool::files::Sampler::start(INTERVAL, move || dc_spool::files::used_percent(&dir))

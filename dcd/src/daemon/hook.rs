@@ -1,4 +1,4 @@
-//! Runs one of the operator's programs to its end or its deadline.
+//! Runs one of the operator's hook programs until it exits or times out.
 
 use dc_host::launch::{Launcher, Plan};
 use dc_host::process::calls::{End, PidFd, Whose, bytes_readable, reap, reap_blocking, signal_group};
@@ -16,12 +16,12 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 const PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-/// How much of the end of its output is kept.
+/// How many trailing bytes of a hook's output are kept.
 const TAIL_BYTES: usize = 300;
 
 #[derive(Debug)]
 pub struct Hook {
-    /// Its name in messages.
+    /// The hook's name in messages.
     pub name: String,
     pub program: PathBuf,
     /// The whole environment besides PATH, `NAME=value` each.
@@ -31,7 +31,7 @@ pub struct Hook {
 
 impl Hook {
     /// # Errors
-    /// How it failed, with the last line of its output.
+    /// How the hook failed, with the last line of its output.
     pub fn run(&self) -> Result<(), String> {
         let mut tail = Vec::new();
         let how = match self.supervise(&mut tail) {
@@ -46,7 +46,7 @@ impl Hook {
         Err(format!("{}: {how}{}", self.name, last.unwrap_or_default()))
     }
 
-    /// `None`: the deadline passed.
+    /// Launches the hook and waits for it. Returns `None` on timeout.
     fn supervise(&self, tail: &mut Vec<u8>) -> io::Result<Option<End>> {
         let (mut output, input) = io::pipe()?;
         let argv = [CString::new(self.program.as_os_str().as_bytes())?];
@@ -81,7 +81,7 @@ impl Hook {
         let (process, deadline) = (PidFd::open(pid)?, Instant::now() + self.timeout);
         while let Some(left) = deadline.checked_duration_since(Instant::now()) {
             let mut fds = [process.as_fd(), output.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN));
-            // After an error nothing is ready, and the loop goes on.
+            // After an error nothing is ready, and the loop continues.
             let _ = poll(&mut fds, PollTimeout::try_from(left).unwrap_or(PollTimeout::MAX));
             let [has_ended, has_output] = fds.map(|fd| fd.any() == Some(true));
             if has_output {

@@ -107,7 +107,7 @@ impl System {
         });
     }
 
-    /// No process of the job is left on this node.
+    /// Runs the epilog, once no process of the job is left on this node.
     pub(super) fn run_epilog(&mut self, job: JobUuid) {
         let Some(mut epilog) = self.hook("epilog of job ".to_owned(), self.settings.hooks.epilog.as_ref())
         else {
@@ -143,7 +143,7 @@ impl System {
     }
 }
 
-/// A job's variables, one a line. The job's user has chosen none of their values.
+/// A job's variables for hooks, one per line. The job's user controls none of their values.
 fn variables(id: u64, uid: u32) -> String {
     let user = User::from_uid(uid.into()).ok().flatten().map_or_else(|| uid.to_string(), |user| user.name);
     format!("DC_JOB_ID={id}\nDC_JOB_UID={uid}\nDC_JOB_USER={user}\n")

@@ -1,6 +1,6 @@
-//! Files that a job needs on each of its nodes (dcrun's --bcast): its options name them by content hash.
-//! They are put into the job's directory before its ranks start, and the ranks are told their paths. In
-//! another user's directory the job's starter stores them.
+//! Files that a job needs on each of its nodes (dcrun's --bcast), named in its options by content hash. They are put
+//! into the job's directory before its ranks start, and the ranks get their paths. In another user's directory the
+//! job's starter stores them.
 
 use super::System;
 use crate::data::broadcast::{Blobs, have};
@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 /// How long a node that has just started waits for dcsched to name the other nodes.
 const NODES_WAIT: Duration = Duration::from_secs(3);
 
-/// Returns the files that a job needs, and tells its starter where they will be.
+/// Returns the files that a job needs, and rewrites `hello` with their future paths.
 pub(super) fn take(hello: &mut Hello, job: &Path) -> Vec<JobFile> {
     let files = hello.options.broadcast.clone();
     let dir = job.join(JOB_FILES);

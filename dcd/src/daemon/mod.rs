@@ -60,7 +60,7 @@ enum Answer {
         job: JobUuid,
         did_remove: bool,
         cleaned: Result<Vec<PathBuf>, String>,
-        /// The ends that the starter has saved.
+        /// The attempt-end reports that the starter saved.
         ends: Vec<dc_model::wire::FromStarter>,
     },
     /// Connecting to a starter has succeeded or failed.
@@ -76,12 +76,12 @@ enum Answer {
         job: JobUuid,
         number: u64,
     },
-    /// The checkpoints that this part of an exchange offers are copied, or need no copies.
+    /// The checkpoints offered in this part of a gang's exchange are copied, or need no copies.
     SetCopied {
         job: JobUuid,
         part: dc_model::wire::Fence,
     },
-    /// A line for a job's user.
+    /// A message for a job's user.
     Notice {
         job: JobUuid,
         text: String,
@@ -100,7 +100,7 @@ pub struct Daemon {
     signals: SignalFd,
 }
 
-/// The node's files, sockets and threads: the agent's [`agent::Host`].
+/// The node's files, sockets and threads: the real implementation of [`agent::AgentHost`].
 #[derive(Debug)]
 struct System {
     settings: Settings,
@@ -119,14 +119,14 @@ struct System {
     waiting: copies::Waiting,
     /// Address of the peer port.
     address: String,
-    /// The variable that leads jobs to the service of `vouch.rs`.
+    /// The environment variable that points jobs to the service of `vouch.rs`.
     vouch: Option<String>,
     spool_percent: dc_spool::files::Sampler<u8>,
     /// Set on an ephemeral node.
     guest: Option<ephemeral::Guest>,
 }
 
-/// The signals that dcd answers.
+/// The signals that dcd handles.
 const SIGNALS: [Signal; 5] =
     [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP, Signal::SIGQUIT, Signal::SIGUSR1];
 
@@ -135,7 +135,7 @@ impl Daemon {
     /// call it before other threads are started.
     ///
     /// # Errors
-    /// [`DaemonError`]: nothing was changed then except the count of starts.
+    /// [`NodeDaemonError`]; nothing was changed then except the count of starts.
     pub fn begin(settings: Settings, found: Found) -> Result<Self, DaemonError> {
         let os = |what| move |source: std::io::Error| DaemonError::Os { what, source };
         Name::parse(&settings.name)
@@ -230,7 +230,7 @@ impl Daemon {
     }
 }
 
-/// The configured dc-exec. Not allowed with a described machine, which is for one user's experiments.
+/// The configured dc-exec. Not allowed with a synthetic topology, which is for one user's experiments.
 fn exec_of(settings: &Settings) -> Result<Option<Privileged>, DaemonError> {
     let Some(path) = &settings.exec else { return Ok(None) };
     if settings.synthetic {

@@ -8,7 +8,7 @@ use tracing::{info, warn};
 /// Rereads dc.toml.
 type Read = Box<dyn FnMut() -> Result<Node, String>>;
 
-/// The dc.toml settings in force, and how to reread them.
+/// The effective dc.toml settings, and how to reread them.
 pub(super) struct Configured {
     node: Node,
     read: Read,

@@ -32,7 +32,7 @@ pub struct Settings {
     pub schedulers: Vec<Place>,
     /// The peer port; `None`: remote commands cannot attach to streams on this node.
     pub peer: Option<PeerPort>,
-    /// The topology is a described machine, not this one: bindings are recorded but not applied.
+    /// True if the topology is synthetic: bindings are recorded but not applied.
     pub synthetic: bool,
     /// Speed in thousandths of a typical node's; 0: to be measured.
     pub speed_permille: u32,

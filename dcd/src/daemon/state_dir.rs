@@ -20,7 +20,7 @@ const POSITION: &str = "position";
 const WORDS: &str = "starters";
 /// Size limit of a file that holds a number.
 const NUMBER_BYTES_MAX: u64 = 64;
-/// Each read gives a new random UUID.
+/// Each read returns a new random UUID.
 const RANDOM_UUID: &str = "/proc/sys/kernel/random/uuid";
 
 /// Why the state directory cannot be used.
@@ -131,7 +131,8 @@ impl StateDir {
         Position::decode(&mut Reader::new(&self.dir.read(POSITION, size_of::<Position>() as u64).ok()?)).ok()
     }
 
-    /// Not synced: a position that is lost only weakens the check for an old copy.
+    /// Saves the position of the scheduler's journal. Not synced: a lost position only weakens the check for an old
+    /// copy.
     pub fn see_position(&self, position: Position) -> Result<(), FileError> {
         let (mut file, mut w) = (self.dir.new_file(dc_spool::layout::FILE_MODE)?, Writer::new());
         position.encode(&mut w);

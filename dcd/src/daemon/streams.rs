@@ -24,7 +24,7 @@ const SOCKET: &str = "peer.sock";
 pub(super) struct Streams(BTreeMap<JobUuid, Vec<(u64, Mailbox<ToStream>)>>);
 
 impl Streams {
-    /// Passes on a rank's input request.
+    /// Forwards a rank's input request to the command that has the job's streams.
     pub fn want(&self, job: JobUuid, want: FromStarter) {
         if let Some((_, to)) = self.0.get(&job).and_then(|attached| attached.last()) {
             to.send(ToStream::Want(want));
@@ -84,12 +84,12 @@ impl Daemon {
 }
 
 impl System {
-    /// The file that tells the next dcd that a command has attached to a job.
+    /// Path of the marker file that shows the next dcd that a command has attached to the job.
     pub(super) fn reader_note(&self, job: JobUuid) -> PathBuf {
         self.state.numbers_dir().join(format!("{job}.read"))
     }
 
-    /// Without the note, the next dcd only keeps the job's last output for longer.
+    /// Creates the reader marker. Without it, the next dcd only keeps the job's last output for longer.
     pub(super) fn note_reader(&self, job: JobUuid) {
         let _ = File::options().append(true).create(true).mode(FILE_MODE).open(self.reader_note(job));
     }

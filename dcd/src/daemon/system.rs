@@ -39,7 +39,7 @@ impl Channel for Control {
     }
 }
 
-/// A connection on which the starter repeats every report that dcsched has not acknowledged.
+/// Wraps a control connection on which the starter repeats every report that dcsched has not acknowledged.
 pub fn control(socket: std::os::fd::OwnedFd) -> Control {
     Control::over(socket, None)
 }

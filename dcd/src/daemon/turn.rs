@@ -11,7 +11,7 @@ use tracing::{debug, error, info, warn};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Ending {
-    /// Requested by a signal.
+    /// A signal requested the exit.
     Asked(Signal),
     /// poll failed.
     Broken(Errno),
@@ -26,7 +26,7 @@ enum Who {
 }
 
 impl Daemon {
-    /// Serves until a signal asks for the end. Starters and ranks keep running.
+    /// Runs the event loop until a signal stops it. Starters and ranks keep running.
     pub fn serve(mut self) -> Ending {
         info!(node = %self.system.settings.name, state = %blocking::escaped(self.system.state.path()), start = self.system.state.start(), "begins");
         loop {
@@ -139,7 +139,7 @@ impl Daemon {
                     agent.send(system, &FromNode::Register(Box::new(register)), now);
                 }
                 UpEvent::Message(message) if system.uplink.is_up() => agent.on_message(system, message, now),
-                // Its connection was dropped in the meantime.
+                // The message's connection was dropped in the meantime.
                 UpEvent::Message(_) => {}
                 UpEvent::Lost(why) => agent.on_link_lost(system, &why),
             }

@@ -1,5 +1,5 @@
-//! The connection to dcsched: dials, keeps and redials it, and leaves a silent scheduler for another that leads.
-//! Messages are decoded here and handled by the daemon.
+//! The connection to dcsched: dials and redials it, and switches from a silent scheduler to a new leader. Messages are
+//! decoded here and handled by the daemon.
 
 use super::backoff::Backoff;
 use super::clock;
@@ -29,7 +29,7 @@ const SEARCH: Duration = Duration::from_secs(6);
 /// With several schedulers: the longest delay before the next search.
 const RETRY_MAX: Duration = Duration::from_secs(1);
 
-/// Why dcd cannot begin to dial.
+/// Why dcd cannot start dialling.
 #[derive(Debug, Error)]
 pub enum UplinkError {
     #[error(transparent)]
@@ -66,7 +66,7 @@ impl Identities {
     }
 }
 
-/// A scheduler that has greeted.
+/// A scheduler connection after the handshake.
 struct Connected {
     conn: Conn,
     place: Place,
@@ -111,7 +111,7 @@ pub struct Search {
     stop: Arc<AtomicBool>,
 }
 
-/// The outcome of a search, for [`Uplink::on_searched`].
+/// The outcome of a search, for [`SchedulerUplink::on_search_done`].
 pub struct Searched {
     found: Result<Found, String>,
     stop: Arc<AtomicBool>,
@@ -193,7 +193,7 @@ impl Uplink {
         Some((conn.as_fd(), flags))
     }
 
-    /// Latest time to call [`Uplink::on_time`], in ns.
+    /// Latest time to call [`SchedulerUplink::on_time`], in ns.
     #[must_use]
     pub fn deadline_ns(&self) -> Option<u64> {
         let of_connection = self.connected.as_ref().and_then(|it| it.conn.deadline_ns());
@@ -216,7 +216,7 @@ impl Uplink {
         self.connected.as_mut().is_some_and(|it| it.conn.session().is_congested())
     }
 
-    /// Closes a connection that has timed out; gives a search when one is due.
+    /// Closes a connection that has timed out. Returns a search to run, if one is due.
     pub fn on_time(
         &mut self,
         identities: Option<&Identities>,
@@ -285,7 +285,7 @@ impl Uplink {
         events.push(UpEvent::Lost(why));
     }
 
-    /// Tells dcsched why the connection is about to be closed.
+    /// Sends dcsched the reason why the connection is about to be closed.
     pub fn tell_why(&mut self, why: &str, now_ns: u64) {
         if let Some(Connected { conn, .. }) = &mut self.connected {
             conn.session().close(why);

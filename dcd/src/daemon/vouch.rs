@@ -11,7 +11,7 @@ const SOCKET: &str = "vouch.sock";
 /// The delay after a failed accept, as when descriptors have run out.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Starts the service, and returns the variable for jobs. The scheduler's own host needs none.
+/// Starts the service, and returns the environment variable for jobs. The scheduler's own host needs none.
 pub(super) fn start(settings: &Settings, state: &Path) -> Option<String> {
     let places: Vec<_> = settings.schedulers.iter().filter(|place| place.tcp().is_some()).cloned().collect();
     if places.is_empty() {

@@ -25,7 +25,7 @@ impl<T> Clone for ResultSender<T> {
 }
 
 impl<T> ResultSender<T> {
-    /// Queues a result for the loop. If the loop has ended, nobody needs it.
+    /// Queues a result for the loop. Dropped if the loop has ended.
     pub fn send(&self, item: T) {
         let _ = self.queue.send(item);
         // Fails when the counter is full, and then the loop is awake anyway.
@@ -91,7 +91,7 @@ impl<T: Send + 'static> Workers<T> {
         self.sender.bell.as_fd()
     }
 
-    /// Runs this on a worker thread; [`Workers::next`] returns its result.
+    /// Runs `task` on a worker thread; [`BlockingPool::next`] returns its result.
     pub fn start(&self, act: impl FnOnce() -> T + Send + 'static) {
         let mut waiting = self.shared.waiting();
         waiting.acts.push_back(ActOf(Box::new(act)));
@@ -114,7 +114,7 @@ impl<T: Send + 'static> Workers<T> {
         }
     }
 
-    /// Like [`Workers::start`], for a task that may take minutes: it gets a thread outside of the pool.
+    /// Like [`BlockingPool::start`], for a task that may take minutes: it gets a thread outside of the pool.
     pub fn start_long(&self, act: impl FnOnce() -> T + Send + 'static) {
         let (give, take) = channel::<Act<T>>();
         let sender = self.sender();
@@ -125,7 +125,7 @@ impl<T: Send + 'static> Workers<T> {
         }
     }
 
-    /// Clears the eventfd; then take all results with [`Workers::next`].
+    /// Clears the eventfd; then take all results with [`BlockingPool::next`].
     pub fn on_bell(&self) {
         let _ = self.sender.bell.read();
     }

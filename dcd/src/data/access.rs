@@ -19,13 +19,13 @@ fn user_of(who: &Identity) -> Option<u32> {
     }
 }
 
-/// Whether the peer may access a job's directory: only the job's user and root may. `is_by_user`: jobs belong
-/// to several users.
+/// Whether the peer may access a job's directory: only the job's user and root may. `is_multi_user`: jobs belong to
+/// several users.
 pub(super) fn may_have(who: &Identity, dir: &Path, is_by_user: bool) -> bool {
     std::fs::symlink_metadata(dir).is_ok_and(|stat| may_have_files_of(who, stat.uid(), is_by_user))
 }
 
-/// The same for the files of this user's job, wherever they are.
+/// Whether the peer may access the files of a job that belongs to `owner`, wherever they are.
 pub(super) fn may_have_files_of(who: &Identity, owner: u32, is_by_user: bool) -> bool {
     match who {
         Identity::Peer(_) if !is_by_user => true,
@@ -33,8 +33,8 @@ pub(super) fn may_have_files_of(who: &Identity, owner: u32, is_by_user: bool) ->
     }
 }
 
-/// Whether the peer may look at a job's processes: as [`may_have`], but no node may. Only the job's user may run a
-/// command there.
+/// Whether the peer may open an exec session in a job: like [`may_access_job`], but no node may. Only the job's user
+/// may run a command there.
 pub(super) fn may_visit(who: &Identity, dir: &Path, is_by_user: bool, runs_command: bool) -> bool {
     let is_owner = || std::fs::symlink_metadata(dir).is_ok_and(|stat| Some(stat.uid()) == user_of(who));
     match who {
@@ -45,8 +45,8 @@ pub(super) fn may_visit(who: &Identity, dir: &Path, is_by_user: bool, runs_comma
     }
 }
 
-/// The owner of a file that is sent or requested; `said` is the owner named by the peer. That is trusted from
-/// nodes, and from everyone if all jobs belong to one user.
+/// The owner of a file that is sent or requested; `claimed_uid` is the owner named by the peer. The claim is trusted
+/// from nodes, and from everyone if all jobs belong to one user.
 pub(super) fn owner_of_file(who: &Identity, said: u32, is_by_user: bool) -> Option<u32> {
     if is_node(who) || !is_by_user { Some(said) } else { user_of(who) }
 }

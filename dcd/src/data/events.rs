@@ -1,4 +1,4 @@
-//! What connections tell the daemon, which this part of dcd does not know.
+//! Events from connections to the daemon's loop, so that this module need not depend on the daemon.
 
 use super::mailbox::Mailbox;
 use super::stream::ToStream;

@@ -5,8 +5,8 @@
 //! - `port`: listens and authenticates. `serve`: handles a connection from its first request on.
 //! - `trust`: which keys are accepted. `access`: which user a connection belongs to, and what it may access.
 //! - `stream`: a job's output and standard input. `receipts`: which of that output was fetched.
-//! - `requests`: everything else, namely `results`, `copies` of checkpoints and results, files of a `broadcast`, and a `visit`
-//!   to a running job.
+//! - `requests`: everything else, namely `results`, `copies` of checkpoints and results, files of a `broadcast`, and an
+//!   `exec_session` in a running job.
 
 mod access;
 pub mod broadcast;

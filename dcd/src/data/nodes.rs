@@ -12,7 +12,7 @@ use std::time::Duration;
 /// than this node does.
 const TOLD_SOON: Duration = Duration::from_secs(1);
 
-/// Shared by everything that dials nodes.
+/// The other nodes of the cluster, shared by everything that dials them.
 #[derive(Clone, Debug)]
 pub(crate) struct Nodes(Arc<Inner>);
 
@@ -64,7 +64,7 @@ impl Nodes {
         after.into_iter().chain(before).collect()
     }
 
-    /// The node of this name, as announced by dcsched.
+    /// The node of this name, waiting briefly for dcsched to announce it.
     fn told(&self, name: &str) -> Option<NodeAddress> {
         let is_missing = |nodes: &mut Vec<NodeAddress>| !nodes.iter().any(|node| node.name == name);
         let waited = self.0.news.wait_timeout_while(self.nodes(), TOLD_SOON, is_missing);

@@ -112,7 +112,7 @@ struct AcceptLoop {
 struct Unproved {
     conn: Conn,
     accepted_ns: u64,
-    /// Its key is proved but unknown: nothing is read or sent.
+    /// The peer authenticated with a key that is not known yet: nothing is read or sent.
     is_held: bool,
 }
 
@@ -236,7 +236,7 @@ impl Unproved {
         Self { conn, accepted_ns, is_held: false }
     }
 
-    /// Whether the connection is up.
+    /// Advances the handshake; returns whether the connection is up.
     fn try_prove(&mut self, trust: Option<&Trust>, flags: PollFlags, now: u64) -> Result<bool, LinkError> {
         let conn = &mut self.conn;
         conn.on_tick(now)?;

@@ -1,5 +1,5 @@
-//! Which output streams commands have fetched to their end. A command that attaches later is told, so that it can
-//! tell output that was shown elsewhere from output that is lost. Receipts are in memory only, and the oldest are
+//! Records which output streams commands have fetched to their end. A command that attaches later gets these receipts,
+//! to distinguish output that was shown elsewhere from lost output. Receipts are in memory only, and the oldest are
 //! dropped: a stream without one counts as missing.
 
 use dc_model::JobUuid;
@@ -17,7 +17,7 @@ struct OutputReceipt {
     end: StreamEnd,
 }
 
-/// Shared by the threads of all connections.
+/// The node's output receipts, shared by the threads of all connections.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct OutputReceipts(Arc<Mutex<VecDeque<OutputReceipt>>>);
 

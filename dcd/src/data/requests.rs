@@ -131,7 +131,7 @@ fn places<'a>(serving: &Serving, job: JobUuid, conn: &'a mut Option<Conn>) -> Ve
     own.into_iter().chain(serving.copies.of(job).map(Location::Local)).collect()
 }
 
-/// Waits a moment for a job's starter: those of a resumed job are started on all its nodes at the same time.
+/// Waits briefly for a job's starter: the starters of a resumed job start on all its nodes at the same time.
 fn await_starter(job_dir: &JobDir) {
     const LOOKS_MAX: u32 = 30;
     const LOOK: std::time::Duration = std::time::Duration::from_millis(100);

@@ -1,6 +1,6 @@
-//! Sends results to commands. Only files whose place and name are those of results are opened, relative to
-//! the job's directory and without following links; names are built from numbers. A result whose header
-//! differs from the journal's entry counts as missing.
+//! Sends results to commands. Only files with a result's location and name are opened, relative to the job's directory
+//! and without following links; names are built from numbers. A result whose header differs from the journal's entry
+//! counts as missing.
 
 use crate::starter::client::JobDir;
 use dc_data::line::{Line, LineError};

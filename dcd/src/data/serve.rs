@@ -17,7 +17,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::path::PathBuf;
 use tracing::debug;
 
-/// What connections need from the daemon.
+/// The daemon's resources that peer connections use.
 #[derive(Clone, Debug)]
 pub struct Serving {
     /// Where the jobs' directories are.

@@ -46,7 +46,7 @@ pub(crate) enum ToStream {
 
 static NUMBERS: AtomicU64 = AtomicU64::new(1);
 
-/// Tells the loop on drop that this command is detached, however the thread ends.
+/// Sends a detach event to the loop on drop, however the thread ends.
 struct Registered<'a> {
     serving: &'a Serving,
     job: JobUuid,
@@ -74,9 +74,9 @@ struct Stream<'a> {
     is_allowed: bool,
     /// Another command has the streams.
     is_elsewhere: bool,
-    /// The peer says that the job has ended, and waits for [`ToPeer::Nothing`].
+    /// The peer reported that the job has ended, and waits for [`ToPeer::Nothing`].
     job_ended: bool,
-    /// Tells this connection's receipts from those of others.
+    /// Distinguishes this connection's receipts from those of others.
     number: u64,
     receipts: OutputReceipts,
     /// Last frames that were sent and are not acknowledged yet, each with its end.
@@ -231,7 +231,7 @@ impl Stream<'_> {
         JobDir::of(self.at.job, self.at.dir.clone(), self.exec.as_ref()).ok()
     }
 
-    /// The job has no starter here. Until the job has ended one may still appear.
+    /// Handles a job that has no starter here. Until the job has ended one may still appear.
     fn on_nothing(&mut self) -> Result<(), Over> {
         if std::mem::take(&mut self.job_ended) {
             let versions = self.conn.session().theirs();

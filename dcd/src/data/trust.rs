@@ -8,7 +8,7 @@ use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tracing::{info, warn};
 
-/// Shared by the peer port, everything that dials other nodes, and the daemon's loop.
+/// The keys that this node accepts, shared by the peer port, everything that dials other nodes, and the daemon's loop.
 #[derive(Clone, Debug)]
 pub struct Trust(Arc<Mutex<State>>);
 

@@ -1,4 +1,4 @@
-//! Connects a command to a job's starter for a visit ([`crate::starter::visit`]), once its user is checked.
+//! Connects a command to a job's starter for an exec session, once its user is checked.
 
 use super::access::may_visit;
 use super::serve::Serving;

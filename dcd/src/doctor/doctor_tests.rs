@@ -1,4 +1,4 @@
-//! Simulated hosts with one problem each, and this host.
+//! Tests of the checks on simulated hosts with one problem each, and on this host.
 
 use super::*;
 use dc_config::Kill;

@@ -1,10 +1,10 @@
-//! The facts about a host, as plain values: [`super::probe`] collects them, [`super::all`] evaluates them.
+//! The facts about a host, as plain values: [`super::probe`] collects them, [`super::run_checks`] evaluates them.
 
 use dc_host::abilities::GroupFacts;
 use dc_model::CpuSet;
 use std::path::PathBuf;
 
-/// The facts about a host.
+/// Everything that `dcd doctor` measures on a host.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Facts {
     pub uid: u32,
@@ -15,7 +15,7 @@ pub struct Facts {
     /// Whether this user may create namespaces.
     pub namespaces: Namespaces,
     pub has_pidfd: bool,
-    /// `clone3` works.
+    /// Whether `clone3` works.
     pub has_clone3: bool,
     /// Whether timers of CLOCK_BOOTTIME work, which end leases.
     pub has_boottime: bool,
@@ -68,9 +68,9 @@ pub struct Disk {
     /// In memory, so lost at a reboot.
     pub is_memory: bool,
     pub space: Option<Space>,
-    /// A file was written, synced, renamed without replacing, and removed; or which step failed.
+    /// Whether a test file could be written, synced, renamed without replacing, and removed; or which step failed.
     pub rules: Result<(), String>,
-    /// Path of `node.exec`, if only that program writes there; `rules` is then the result of its `check`.
+    /// Path of `node.exec`, if only that program writes there; `write_test` is then the result of its `check`.
     pub exec: Option<PathBuf>,
 }
 
@@ -102,6 +102,6 @@ pub struct Cores {
     pub is_hybrid: bool,
     /// Number of NUMA domains with unknown memory size.
     pub domains_without_memory: u32,
-    /// Whether the machine is a described one: nothing is bound then.
+    /// Whether the topology is synthetic: nothing is bound then.
     pub is_described: bool,
 }

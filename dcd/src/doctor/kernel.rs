@@ -4,7 +4,7 @@ use super::{Facts, Finding, Namespaces};
 use dc_host::abilities::{Abilities, CPUSET, FREEZER, MEMORY, PIDS};
 use dc_model::cluster::node::KillMode;
 
-/// How to get a control group that belongs to this user.
+/// The remedy for a user who has no control group of their own.
 const DELEGATE: &str = "start dcd by systemd with Delegate=yes (contrib/systemd), or by `systemd-run --user --scope -p Delegate=yes`";
 
 pub(super) fn kill(facts: &Facts) -> Finding {

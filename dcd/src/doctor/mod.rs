@@ -18,7 +18,7 @@ pub enum Level {
     Good,
     /// Works, but with restrictions.
     Weak,
-    /// Something that is needed is missing.
+    /// A requirement is not met.
     Bad,
 }
 
@@ -87,7 +87,7 @@ pub fn all(facts: &Facts) -> Vec<Finding> {
     CHECKS.iter().map(|check| check(facts)).collect()
 }
 
-/// Whether no required thing is missing.
+/// Whether all requirements are met.
 #[must_use]
 pub fn is_fit(findings: &[Finding]) -> bool {
     findings.iter().all(|finding| finding.level < Level::Bad)

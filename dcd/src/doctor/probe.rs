@@ -77,7 +77,7 @@ fn namespaces(uid: u32) -> Namespaces {
     forbids.map_or(Namespaces::Allowed, |(name, ..)| Namespaces::Forbidden(name))
 }
 
-/// The limit does not apply to root.
+/// The user's process limit; `None` if unlimited, and for root, to whom it does not apply.
 fn processes_max(uid: u32) -> Option<u64> {
     let (soft, _) = getrlimit(Resource::RLIMIT_NPROC).ok()?;
     (uid != 0 && soft != u64::MAX).then_some(soft)

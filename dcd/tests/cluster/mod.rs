@@ -202,7 +202,7 @@ impl Talk {
         }
     }
 
-    /// As [`Talk::next`]; `None` on timeout or when the connection is closed.
+    /// Like [`FakeSchedulerSession::next`], but returns `None` on timeout or when the connection is closed.
     pub fn maybe_next(&mut self, within: Duration) -> Option<FromNode> {
         let end = Instant::now() + within;
         loop {
@@ -337,7 +337,7 @@ impl Talk {
     }
 }
 
-/// The one message of a frame.
+/// Decodes the single message of a frame.
 pub fn read(frame: &[u8]) -> FromStarter {
     let mut buffer = FrameBuffer::default();
     buffer.push(frame);
@@ -385,7 +385,7 @@ impl TestJob {
     }
 }
 
-/// A shell script as an attempt of a subtask, in the lane of the same number, not bound.
+/// An order to run a shell script as an attempt of a subtask, unbound, on the rank of the same number.
 pub fn shell(subtask: u32, attempt: u32, script: &str) -> ToStarter {
     ToStarter::Launch(Box::new(Launch {
         attempt: Attempt(attempt),
@@ -408,7 +408,7 @@ impl Node {
         Self::start_with(sched, dir, "a", "")
     }
 
-    /// `more`: further lines of `[node]`.
+    /// Starts a node; `more` holds further lines of `[node]`.
     pub fn start_with(sched: &Sched, dir: &Path, name: &str, more: &str) -> Self {
         let state = dir.join(format!("node-{name}"));
         let config = dir.join(format!("{name}.toml"));

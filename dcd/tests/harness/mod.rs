@@ -32,7 +32,7 @@ pub struct Job {
     pub uuid: JobUuid,
 }
 
-/// What arrives from a starter.
+/// A message, an output frame or the end of the connection, as received from a starter.
 #[derive(Debug)]
 pub enum Came {
     Message(FromStarter),
@@ -88,7 +88,7 @@ impl Job {
         self.starter.control.write_all(&bytes).unwrap();
     }
 
-    /// Launches a shell script as attempt 1 of a subtask, in the lane of the same number, not bound.
+    /// Launches a shell script as attempt 1 of a subtask, unbound, on the rank of the same number.
     pub fn run(&mut self, subtask: u32, script: &str) {
         self.launch(shell(subtask, script));
     }
@@ -102,7 +102,7 @@ impl Job {
         self.send(&ToStarter::Stop { subtask, attempt, signal });
     }
 
-    /// The next message, beginning with those put aside.
+    /// The next message, starting with those put aside.
     pub fn message(&mut self) -> FromStarter {
         match self.pending.pop_front() {
             Some(message) => message,
@@ -228,7 +228,7 @@ impl Job {
         }
     }
 
-    /// The next piece of any rank's standard output. Shells report their children's ends on standard error.
+    /// The next chunk of any rank's standard output. Shells report their children's ends on standard error.
     pub fn said(&mut self) -> String {
         loop {
             let frame = self.frame().expect("output, not its end");
@@ -260,7 +260,7 @@ impl Job {
         text
     }
 
-    /// Says Bye, and waits until the starter has ended by itself.
+    /// Sends `Bye`, and waits until the starter has exited by itself.
     pub fn bye(mut self) {
         self.send(&ToStarter::Bye);
         self.control_ends();

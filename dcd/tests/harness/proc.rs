@@ -11,7 +11,7 @@ pub fn until(what: &str, so: impl FnMut() -> bool) {
     holds_within(DEADLINE, what, so);
 }
 
-/// The living processes with the job's tag.
+/// The live processes that have the job's `DC_JOB_UUID`.
 pub fn of_job(job: JobUuid) -> Vec<i32> {
     tagged("DC_JOB_UUID", job.to_string()).iter().map(|process| process.pid).collect()
 }

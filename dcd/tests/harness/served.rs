@@ -61,7 +61,7 @@ impl Served {
         })
     }
 
-    /// A starter that takes itself for a process of a Slurm step.
+    /// Starts a starter that believes it runs in a Slurm step.
     pub fn in_slurm() -> Self {
         Self::started_by(
             |_| {},

@@ -8,7 +8,8 @@ use dc_spool::result::{Dtype, Layout};
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 
-/// Made by the first call. If the environment is invalid nothing is stored, and every call reports the error.
+/// The process's kernel handle, created by the first call. If the environment is invalid nothing is stored, and every
+/// call reports the error.
 static KERNEL: Mutex<Option<Kernel>> = Mutex::new(None);
 
 pub fn with<T>(call: impl FnOnce(&mut Kernel) -> Result<T, KernelError>) -> Result<T, Failure> {

@@ -1,4 +1,4 @@
-//! Errors as C sees them: a negative number for the kind, and a message that [`last`] keeps for this thread.
+//! Errors as C sees them: a negative code, and a per-thread message that [`last_message`] returns.
 
 use dc_spool::checkpoint::CheckpointError;
 use dc_spool::kernel::KernelError;
@@ -7,7 +7,7 @@ use dc_spool::result::ResultError;
 use std::cell::RefCell;
 use std::ffi::CString;
 
-/// Kinds of errors; the numbers are `enum dc_failure` of the header.
+/// Error codes; the numbers are those of `enum dc_failure` in the C header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(i32)]
 pub enum Kind {
@@ -20,7 +20,7 @@ pub enum Kind {
     Panic = -7,
 }
 
-/// An error on its way to C.
+/// An error to be returned to a C caller.
 #[derive(Debug)]
 pub struct Failure {
     pub kind: Kind,
@@ -28,7 +28,7 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// A mistake in the arguments.
+    /// Creates an invalid-argument error.
     pub fn invalid(text: impl Into<String>) -> Self {
         Self { kind: Kind::Invalid, text: text.into() }
     }
@@ -70,7 +70,7 @@ thread_local! {
     static LAST: RefCell<CString> = RefCell::default();
 }
 
-/// Keeps the message for this thread. Zero bytes, which a C string cannot hold, are left out.
+/// Stores this thread's error message. Zero bytes, which a C string cannot hold, are left out.
 pub fn keep(text: &str) {
     let bytes: Vec<u8> = text.bytes().filter(|b| *b != 0).collect();
     let text = CString::new(bytes).unwrap_or_default();
@@ -82,7 +82,7 @@ pub fn keep(text: &str) {
     });
 }
 
-/// This thread's message; the pointer is valid until [`keep`] is called again.
+/// Returns this thread's error message; the pointer is valid until [`set_last_message`] is called again.
 pub fn last() -> *const std::ffi::c_char {
     LAST.try_with(|last| last.try_borrow().map_or(c"".as_ptr(), |last| last.as_ptr())).unwrap_or(c"".as_ptr())
 }

@@ -14,7 +14,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
-/// The most axes of an array; numpy's own limit.
+/// The maximum number of axes of an array, as in numpy.
 const AXES_MAX: usize = 64;
 
 #[repr(C)]
@@ -24,7 +24,7 @@ pub struct DcRegion {
     bytes: u64,
 }
 
-/// Runs a call, keeps its error's message, and returns the error's number for C.
+/// Runs `call` and catches panics. On failure, stores the message and returns the error code.
 fn guard<T>(call: impl FnOnce() -> Result<T, Failure>) -> Result<T, Kind> {
     let failure = match catch_unwind(AssertUnwindSafe(call)) {
         Ok(Ok(value)) => return Ok(value),
@@ -83,7 +83,7 @@ unsafe fn list<'a>(regions: *const DcRegion, n: usize) -> Result<&'a [DcRegion],
     Ok(unsafe { std::slice::from_raw_parts(regions, n) })
 }
 
-/// See the header.
+/// Documented in `dcspool.h`.
 ///
 /// # Safety
 /// `regions` points to `n` regions of memory that do not overlap; `step` is null or may be written.
@@ -112,7 +112,7 @@ pub extern "C" fn dc_checkpoint_due() -> c_int {
     status(|| calls::checkpoint_due().map(c_int::from))
 }
 
-/// See the header.
+/// Documented in `dcspool.h`.
 ///
 /// # Safety
 /// `regions` points to `n` regions of memory that nobody changes meanwhile.
@@ -136,7 +136,7 @@ pub extern "C" fn dc_progress(cells: u64) -> c_int {
     status(|| calls::progress(cells).map(|()| 0))
 }
 
-/// See the header.
+/// Documented in `dcspool.h`.
 ///
 /// # Safety
 /// `data` points to `values` values of the type.
@@ -156,7 +156,7 @@ pub unsafe extern "C" fn dc_result(
     })
 }
 
-/// See the header.
+/// Documented in `dcspool.h`.
 ///
 /// # Safety
 /// `shape` points to `axes` lengths, and `data` to as many values of the type as their product says.
@@ -184,13 +184,14 @@ pub unsafe extern "C" fn dc_result_array(
     })
 }
 
-/// The bytes of an array with axes of these lengths.
+/// The size in bytes of an array with axes of these lengths.
 fn length_of(dtype: Dtype, lengths: impl IntoIterator<Item = u64>) -> Result<u64, Failure> {
     let bytes = lengths.into_iter().try_fold(dtype.bytes() as u64, u64::checked_mul);
     bytes.ok_or_else(|| Failure::invalid("there are more values than memory holds"))
 }
 
-/// An error ends the program: a loop that it merely left would end with status 0, and the subtask count as done.
+/// Exits the program on error. Merely leaving the caller's loop would exit with status 0, and the subtask would count
+/// as done.
 #[unsafe(no_mangle)]
 pub extern "C" fn dc_next() -> c_int {
     guard(crate::next::next).map(c_int::from).unwrap_or_else(|_| {
@@ -231,7 +232,7 @@ pub extern "C" fn dc_cells() -> u64 {
     guard(calls::cells).unwrap_or(0)
 }
 
-/// See the header.
+/// Documented in `dcspool.h`.
 ///
 /// # Safety
 /// `block` points to four numbers.
@@ -248,7 +249,7 @@ pub unsafe extern "C" fn dc_block(block: *mut u32) -> c_int {
     })
 }
 
-/// See the header.
+/// Documented in `dcspool.h`.
 ///
 /// # Safety
 /// `nx` and `ny` may be written, or are null.
@@ -266,7 +267,7 @@ pub unsafe extern "C" fn dc_grid(nx: *mut u32, ny: *mut u32) -> c_int {
     })
 }
 
-/// See the header.
+/// Documented in `dcspool.h`.
 ///
 /// # Safety
 /// `path` is a C string, or null.
@@ -282,7 +283,7 @@ pub unsafe extern "C" fn dc_domain(path: *const c_char) -> c_int {
     })
 }
 
-/// See the header.
+/// Documented in `dcspool.h`.
 ///
 /// # Safety
 /// `mask` points to `n` bytes, or is null.
@@ -300,7 +301,7 @@ pub unsafe extern "C" fn dc_mask(mask: *mut c_uchar, n: usize) -> i64 {
     guard(call).unwrap_or_else(|kind| i64::from(kind as c_int))
 }
 
-/// See the header.
+/// Documented in `dcspool.h`.
 ///
 /// # Safety
 /// `indices` points to `n` numbers, or is null.
@@ -317,7 +318,7 @@ pub unsafe extern "C" fn dc_indices(indices: *mut u64, n: usize) -> i64 {
     guard(call).map_or_else(|kind| i64::from(kind as c_int), u64::cast_signed)
 }
 
-/// See the header.
+/// Documented in `dcspool.h`.
 ///
 /// # Safety
 /// `block` points to four numbers and `mask` to `n` bytes; either may be null.

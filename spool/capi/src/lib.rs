@@ -1,8 +1,8 @@
 //! The C library for kernels. `include/dcspool.h` documents each function; this crate only translates between
 //! C and [`dc_spool::kernel::Kernel`].
 //!
-//! [`ffi`] turns C's pointers into slices and catches panics. What is done with them is in [`calls`], in safe code.
-//! [`next`] gives the process another subtask.
+//! [`ffi`] turns C pointers into slices and catches panics. [`calls`] does the work, in safe code. [`next`] fetches the
+//! process's next subtask.
 
 mod calls;
 mod failure;

@@ -1,4 +1,5 @@
-//! `dc_next`: asks the starter for the next subtask, and gives this process its variables and streams.
+//! `dc_next`: asks the starter for the next subtask, and installs its environment variables and streams in this
+//! process.
 //!
 //! Unsafe because it changes the environment, flushes C's streams, and takes received descriptors.
 #![allow(unsafe_code)]
@@ -23,10 +24,10 @@ use std::os::unix::ffi::OsStrExt;
 use std::sync::{Mutex, PoisonError};
 
 struct Loop {
-    /// The subtasks that this process was given.
+    /// Number of subtasks that this process has received.
     taken: u32,
     is_over: bool,
-    /// The process of the first call; its forked children get no subtask.
+    /// The process that made the first call; its forked children get no subtask.
     pid: u32,
     starter: Option<OwnedFd>,
     answer: Vec<u8>,
@@ -35,7 +36,7 @@ struct Loop {
 static LOOP: Mutex<Loop> =
     Mutex::new(Loop { taken: 0, is_over: false, pid: 0, starter: None, answer: Vec::new() });
 
-/// Whether the process has a further subtask.
+/// Moves on to the next subtask. Returns false if there is none.
 pub fn next() -> Result<bool, Failure> {
     let mut state = LOOP.lock().unwrap_or_else(PoisonError::into_inner);
     if state.taken == 0 {
@@ -76,7 +77,7 @@ impl Loop {
             return Ok(false);
         };
         dup2_stdout(stdout).and_then(|()| dup2_stderr(stderr)).map_err(failed)?;
-        // A subtask with input gets a process of its own, but the first one may have had some.
+        // A subtask with standard input gets its own process, so only the first subtask may have had any.
         if self.taken == 1 {
             File::open("/dev/null").map_err(|_| Errno::last()).and_then(dup2_stdin).map_err(failed)?;
         }
@@ -107,7 +108,8 @@ fn tell_done(starter: &OwnedFd) -> nix::Result<usize> {
     uninterrupted(|| send(starter.as_raw_fd(), &done.encode(), MsgFlags::MSG_NOSIGNAL))
 }
 
-/// Waits for the answer: its length, and the new standard output and error. `None`: there is no further subtask.
+/// Waits for the starter's reply. Returns its length and the new stdout and stderr, or `None` if there is no further
+/// subtask.
 fn receive(starter: &OwnedFd, answer: &mut [u8]) -> nix::Result<Option<(usize, [OwnedFd; 2])>> {
     let mut space = nix::cmsg_space!([RawFd; 2]);
     let mut slices = [IoSliceMut::new(answer)];

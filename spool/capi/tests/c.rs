@@ -1,4 +1,4 @@
-//! The C interface from C and from C++, against the static and the shared library; and the header against both.
+//! Tests the C interface from C and C++, with the static and the shared library, and checks the header against both.
 #![allow(clippy::unwrap_used)]
 
 mod build;
@@ -8,7 +8,7 @@ use dc_spool::result::{Dtype, Layout};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Compiles api.c; `shared`: against the shared library, found by its soname next to the program.
+/// Compiles api.c. With `shared`, links the shared library, which is found by its soname next to the program.
 fn compile(dir: &Path, compiler: &[&str], shared: bool) -> PathBuf {
     let program = dir.join("api");
     let mut command = Command::new(compiler[0]);
@@ -26,7 +26,7 @@ fn compile(dir: &Path, compiler: &[&str], shared: bool) -> PathBuf {
     program
 }
 
-/// The program with none of the variables that a dcrun around this test may have set.
+/// A command for the program, without the `DC_` variables that an enclosing dcrun may have set.
 fn by_hand(program: &Path, dir: &Path) -> Command {
     let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {

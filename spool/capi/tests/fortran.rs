@@ -1,4 +1,4 @@
-//! The Fortran module, through a program that uses all of it; and its numbers against the C header.
+//! Tests the Fortran module with a program that uses all of it, and checks its constants against the C header.
 #![allow(clippy::unwrap_used)]
 
 mod build;

@@ -28,7 +28,7 @@ fn in_c() -> Scratch {
     with_kernel("gcc", &["tests/next.c"])
 }
 
-/// Runs the table in one lane.
+/// Runs the table of subtasks on one rank.
 fn run(place: &Scratch, fault: &str, line: &str) -> Finished {
     place.dcrun(&format!("-n 1 --subtasks list.csv {line}")).env("FAULT", fault).run()
 }
@@ -64,7 +64,7 @@ fn one_process_takes_all_subtasks() {
     assert_eq!(by_process(&ended.out()), "0 1 2 3 4");
     assert!(ended.out().starts_with("0 0 "));
 
-    // Subtasks this short are sent ahead, and there is a lane for each.
+    // Subtasks this short are sent ahead, and there is a rank for each.
     let ended = place.dcrun("-n 500 ./k").env("FAULT", "print").run().ends_with(0);
     assert_eq!(ended.out().lines().count(), 500);
     assert!(

@@ -1,4 +1,5 @@
-//! The example kernel: its climate against the closed form, its coordinates against the grid, and the bits after kills.
+//! Tests the ocean example: its climate against the closed form, its coordinates against the grid, and bit-identical
+//! results after kills.
 #![allow(clippy::unwrap_used)]
 
 mod build;
@@ -23,7 +24,7 @@ fn is_sea(x: usize, y: usize) -> bool {
     !(x * 7 + y * 5).is_multiple_of(3)
 }
 
-/// The kernel, a small mask of every latitude, and a place for its files.
+/// The compiled kernel, a small mask that covers every latitude, and a temporary directory.
 struct Ocean {
     dir: tempfile::TempDir,
     kernel: PathBuf,
@@ -66,7 +67,7 @@ impl Ocean {
         command
     }
 
-    /// The payload of the only result that a run by hand left, as doubles.
+    /// The payload of the only result of a standalone run, as doubles.
     fn result_by_hand(&self, spool: &str) -> Vec<f64> {
         let results = self.dir.path().join(spool).join("result");
         let mut names = std::fs::read_dir(results).unwrap();
@@ -79,7 +80,7 @@ impl Ocean {
         doubles(&bytes)
     }
 
-    /// A job's spool, and a rank's command in it for a block, as dcrun's starter sets it up.
+    /// Creates a job's spool directory as dcrun's starter does.
     fn job(&self, spool: &str) -> PathBuf {
         let dir = self.dir.path().join(spool);
         for name in ["ckpt", "result"] {
@@ -212,7 +213,7 @@ fn a_cell_has_the_same_bits_in_any_block() {
     assert!(whole.iter().all(|t| t.is_finite()));
 }
 
-/// Ends the child whatever happens to the test.
+/// Kills the child when dropped.
 struct Running(Child);
 
 impl Drop for Running {

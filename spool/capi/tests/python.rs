@@ -1,4 +1,4 @@
-//! The Python module, by Python's own tests in `test_dcspool.py`; and its names against the C header.
+//! Runs the Python module's tests in `test_dcspool.py`, and checks its names against the C header.
 #![allow(clippy::unwrap_used)]
 
 mod build;
@@ -28,7 +28,7 @@ fn its_own_tests() {
     assert!(said.contains("OK"), "{said}");
 }
 
-/// Every function of the header has a call, and every number of the header is the module's.
+/// The module binds every function of the C header, and their constants agree.
 #[test]
 fn it_has_what_the_header_has() {
     let header = std::fs::read_to_string(source().join("include/dcspool.h")).unwrap();

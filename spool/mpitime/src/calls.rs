@@ -1,4 +1,5 @@
-//! The functions of MPI that are replaced, each under its name and its `PMPI_` name, which bindings for Fortran call.
+//! Wrappers for MPI functions, each exported under its `MPI_` name and under the `PMPI_` name that Fortran bindings
+//! call.
 //!
 //! Unsafe because they call the MPI's own functions, found by `dlsym`. Every argument of these is an integer or a
 //! pointer in every MPI, and is passed on as a machine word. So one library serves all MPIs, and is built without any.
@@ -8,7 +9,7 @@ use nix::libc::{RTLD_LAZY, RTLD_NEXT, RTLD_NOLOAD, c_void, dlopen, dlsym};
 use std::ffi::CString;
 use std::sync::OnceLock;
 
-/// The address of the function that this library hides.
+/// The address of the real MPI function that this library overrides.
 fn hidden(name: &str) -> usize {
     let symbol = CString::new(name).unwrap_or_default();
     // SAFETY: a C string, and a handle that is `RTLD_NEXT` or comes from `dlopen`.

@@ -1,6 +1,6 @@
-//! Preloaded into the ranks of an MPI job (`dcrun --mpi-time`): measures the time between `MPI_Init` and
-//! `MPI_Finalize` that is not spent in calls that wait, and leaves it in the rank's progress slot. Only the thread that
-//! has called `MPI_Init` is measured.
+//! Library preloaded into the ranks of an MPI job (`dcrun --mpi-time`). Measures the time between `MPI_Init` and
+//! `MPI_Finalize` that is not spent in blocking MPI calls, and writes it to the rank's progress slot. Only the thread
+//! that called `MPI_Init` is measured.
 
 mod calls;
 

@@ -5,30 +5,29 @@ use crate::files::FileError;
 use dc_model::{Attempt, Restart, SubtaskId};
 use std::path::PathBuf;
 
-/// A checkpoint that was found valid.
+/// A checkpoint that passed verification.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Found {
     pub restart: Restart,
-    /// Its path; absolute where the spool's is.
+    /// The file's path; absolute if the spool's path is.
     pub path: PathBuf,
 }
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Choice {
     pub from: Option<Found>,
-    /// The newest valid one before it.
+    /// The newest valid checkpoint older than `from`.
     pub older: Option<Found>,
     /// One line for each newer checkpoint that cannot be used.
     pub passed_over: Vec<String>,
 }
 
 impl Checkpoints {
-    /// Looks for the newest valid checkpoint written by an attempt before `below`, and the one before it. With
-    /// `before`, only those older than that one count. Each candidate is read whole. For a first attempt no file is
-    /// touched.
+    /// Finds the two newest valid checkpoints written by attempts before `below`. With `before`, only checkpoints older
+    /// than that count. Each candidate is read in full. For a first attempt no file is touched.
     ///
     /// # Errors
-    /// When the directory cannot be listed; a checkpoint that cannot be read, tried several times, is passed over.
+    /// When the directory cannot be listed. A checkpoint that stays unreadable after retries is skipped.
     pub fn newest_valid(
         &self,
         subtask: SubtaskId,
@@ -43,7 +42,7 @@ impl Checkpoints {
         })
     }
 
-    /// Looks for the newest valid checkpoint among the eligible ones, and the one before it.
+    /// Finds the two newest valid checkpoints among the eligible ones.
     pub fn newest_valid_of(
         &self,
         subtask: SubtaskId,

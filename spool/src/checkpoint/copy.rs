@@ -1,5 +1,5 @@
-//! Copies checkpoints between directories of the same layout: a file arrives in pieces, is checked against
-//! header, name, job, length and CRC, and appears only when all of it is right.
+//! Copies checkpoints between spool directories. A file arrives in chunks, is checked for header, name, job, length and
+//! CRC, and appears only if all are right.
 
 use super::Checkpoints;
 use crate::files::{FileError, NewFile, ReadFile};
@@ -8,7 +8,7 @@ use crate::layout::{self, FILE_MODE};
 use crate::record_file::RecordError;
 use dc_model::{JobUuid, Restart, SubtaskId};
 
-/// A checkpoint being received; dropped before [`Incoming::finish`] it leaves nothing.
+/// A checkpoint being received. Leaves no file if dropped before [`IncomingCheckpoint::finish`].
 #[derive(Debug)]
 pub struct Incoming {
     file: NewFile,
@@ -24,15 +24,15 @@ pub struct Incoming {
 }
 
 impl Checkpoints {
-    /// Opens a checkpoint's file without verifying it; the receiver does that with [`Checkpoints::take`].
+    /// Opens a checkpoint file without verifying it; the receiver verifies it through [`CheckpointStore::receive`].
     ///
     /// # Errors
-    /// When it is not there, or may not be read.
+    /// When the file is missing or unreadable.
     pub fn raw(&self, subtask: SubtaskId, restart: Restart) -> Result<ReadFile, FileError> {
         self.dir.subdir(layout::subtask_dir(subtask))?.open_file(layout::checkpoint(restart))
     }
 
-    /// Begins to receive a checkpoint's file of `bytes` bytes.
+    /// Starts receiving a checkpoint file of `bytes` bytes.
     pub fn take(&self, subtask: SubtaskId, restart: Restart, bytes: u64) -> Result<Incoming, FileError> {
         let mut file = self.subtask_dir_to_write(subtask)?.new_file(FILE_MODE)?;
         file.allocate(bytes)?;
@@ -46,7 +46,7 @@ impl Incoming {
     /// Adds the next bytes of the file.
     ///
     /// # Errors
-    /// When they are not this checkpoint's, are too many, or cannot be written.
+    /// When the bytes belong to another checkpoint, exceed the announced length, or cannot be written.
     pub fn append(&mut self, bytes: &[u8]) -> Result<(), RecordError> {
         if self.file.len_bytes().saturating_add(bytes.len() as u64) > self.bytes {
             return Err(self.refused(HeaderError::Length {
@@ -99,10 +99,10 @@ impl Incoming {
         RecordError::Refused { kind: FileKind::Checkpoint, path, why }
     }
 
-    /// Puts the checkpoint into place, durably, if it is complete and right.
+    /// Commits the checkpoint durably, if it is complete and valid.
     ///
     /// # Errors
-    /// When it is not, or a step fails; then nothing of it is left.
+    /// When the checkpoint is incomplete or invalid, or a step fails. No file is left then.
     pub fn finish(self) -> Result<(), RecordError> {
         match self.header {
             Some(header) if header.payload_bytes != self.payload_bytes => {

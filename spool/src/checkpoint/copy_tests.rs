@@ -1,4 +1,4 @@
-//! Only a whole and right checkpoint is taken, however its bytes are cut.
+//! Only a complete and valid checkpoint is accepted, however its bytes are chunked.
 
 use super::super::Region;
 use super::*;

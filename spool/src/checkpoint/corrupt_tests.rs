@@ -1,4 +1,4 @@
-//! Damage at every byte and every bit of a checkpoint: never accepted, never a panic. And the bytes themselves.
+//! Golden bytes of a checkpoint, and damage at every byte and bit, which must be rejected without a panic.
 
 use super::tests::{JOB, SUB, at, file, save, spool};
 use super::write::encode;
@@ -36,7 +36,7 @@ fn golden_bytes() {
     assert_eq!(crate::drawn_tests::drawn("checkpoint"), GOLDEN);
 }
 
-/// Writes `bytes` in the checkpoint's place and looks whether it is accepted.
+/// Overwrites the checkpoint file with `bytes` and returns whether it passes verification.
 fn accepted(checkpoints: &Checkpoints, path: &std::path::Path, bytes: &[u8]) -> bool {
     std::fs::write(path, bytes).unwrap();
     checkpoints.open_verified(SUB, AT).is_ok()
@@ -84,7 +84,7 @@ fn a_damaged_newest_falls_back_to_the_one_before() {
     }
 }
 
-/// Right CRCs around an invalid table.
+/// The region tables are invalid, but their CRCs are correct.
 #[test]
 fn impossible_tables_are_refused() {
     use super::regions::{Entry, decode_count, decode_table, encode_table};

@@ -1,5 +1,5 @@
-//! Checkpoints: a kernel's memory at a step, one file per attempt and step, in `ckpt/`; docs/spool-format.md
-//! has the format. Only [`Checkpoints::prune`] removes any, and only the starter calls it.
+//! Checkpoints: a kernel's memory at a step, one file per attempt and step, in `ckpt/`; docs/spool-format.md has the
+//! format. Only [`CheckpointStore::prune`] removes any, and only the starter calls it.
 
 mod choose;
 mod copy;
@@ -27,10 +27,10 @@ use thiserror::Error;
 /// Why a checkpoint was not written or not restored.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum CheckpointError {
-    /// A step of writing failed; nothing of it is left.
+    /// A step of writing failed; no partial file is left.
     #[error("{0}")]
     File(#[from] FileError),
-    /// A file that cannot be used.
+    /// The checkpoint file is unreadable or invalid.
     #[error("{0}")]
     Record(#[from] RecordError),
     /// The caller's regions and the checkpoint's differ.
@@ -42,16 +42,16 @@ pub enum CheckpointError {
         path: String,
         why: String,
     },
-    /// The caller gave an id twice.
+    /// The caller passed a region id twice.
     #[error("region {0} is given twice: each needs an id of its own")]
     RepeatedRegion(u32),
-    /// The caller gave too many regions.
+    /// The caller passed too many regions.
     #[error("{0} regions are more than a checkpoint holds ({REGIONS_MAX})")]
     TooManyRegions(usize),
 }
 
 impl CheckpointError {
-    /// The error of writing to the output that `named` describes.
+    /// Wraps an error from writing to the output that `named` describes.
     #[must_use]
     pub fn output(error: std::io::Error, named: &str) -> Self {
         Self::File(FileError::io(Op::Write, named.as_ref(), error))

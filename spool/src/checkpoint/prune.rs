@@ -9,7 +9,7 @@ const HELD_BYTES_MAX: u64 = 4096;
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Pruned {
-    /// The valid ones that were kept, from the newest to the oldest.
+    /// The valid checkpoints that were kept, newest first.
     pub kept: Vec<Restart>,
     pub removed: usize,
     /// How many unfinished files of dead writers were removed.
@@ -46,7 +46,7 @@ impl Checkpoints {
         Ok(pruned)
     }
 
-    /// Names the checkpoints of a subtask that [`Checkpoints::prune`] spares, in place of those named before.
+    /// Replaces the list of a subtask's checkpoints that [`CheckpointStore::prune`] must keep.
     ///
     /// # Errors
     /// When the list cannot be written.
@@ -57,7 +57,7 @@ impl Checkpoints {
         file.commit_hint(layout::HELD)
     }
 
-    /// The checkpoints that were last named to [`Checkpoints::hold`].
+    /// The checkpoints last passed to [`CheckpointStore::hold`].
     pub fn held(&self, subtask: SubtaskId) -> Result<Vec<Restart>, FileError> {
         self.subtask_dir(subtask)?.map_or(Ok(Vec::new()), |dir| held_in(&dir))
     }

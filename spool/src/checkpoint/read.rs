@@ -27,14 +27,14 @@ impl Checkpoints {
     /// Opens a checkpoint and verifies all of it.
     ///
     /// # Errors
-    /// When it cannot be read, is damaged, or is not the one its name says, of this job and subtask.
+    /// When the file is unreadable or damaged, or its header does not match its name, job and subtask.
     pub fn open_verified(&self, subtask: SubtaskId, restart: Restart) -> Result<Checkpoint, RecordError> {
         let dir = self.dir.subdir(layout::subtask_dir(subtask))?;
         self.verify_in(&dir, subtask, restart)
     }
 
-    /// Like [`Checkpoints::verify_in`], but retries read errors: a transient one says nothing about the
-    /// checkpoint and must not cost hours of work. Damage is permanent and is not retried.
+    /// Like [`CheckpointStore::verify_in`], but retries read errors: a transient one says nothing about the checkpoint
+    /// and must not cost hours of work. Damage is permanent and is not retried.
     pub(super) fn verify_trying(
         &self,
         dir: &Dir,
@@ -100,7 +100,7 @@ impl Checkpoint {
         self.restart
     }
 
-    /// Its regions, in the order in which they were written.
+    /// The checkpoint's regions, in the order in which they were written.
     #[must_use]
     pub fn regions(&self) -> &[Entry] {
         &self.entries
@@ -111,7 +111,7 @@ impl Checkpoint {
         self.file.path()
     }
 
-    /// Whether these regions, in any order, are exactly those it holds.
+    /// Checks that these regions, in any order, are exactly those of the checkpoint.
     fn check_regions(&self, regions: &[RegionMut<'_>]) -> Result<(), CheckpointError> {
         let differs = |why| Err(CheckpointError::Regions { path: shown(self.path()).to_string(), why });
         if let Some(id) = repeated(regions.iter().map(|region| region.id)) {
@@ -139,7 +139,7 @@ impl Checkpoint {
     /// be used.
     ///
     /// # Errors
-    /// When the regions are not exactly those of the checkpoint, or the file fails to read the same again.
+    /// When the regions differ from the checkpoint's, or the file changed or became unreadable since verification.
     pub fn restore(&self, regions: &mut [RegionMut<'_>]) -> Result<(), CheckpointError> {
         self.check_regions(regions)?;
         let (mut at, mut crc) = (self.table_bytes, self.table_crc);
@@ -160,7 +160,7 @@ impl Checkpoint {
     /// Copies all regions' bytes, one after another, to `out`, which `named` describes in messages.
     ///
     /// # Errors
-    /// When `out` fails, or the file fails to read the same again.
+    /// When `out` fails, or the file changed or became unreadable since verification.
     pub fn copy_to(&self, out: &mut dyn Write, named: &str) -> Result<(), CheckpointError> {
         let (mut at, mut crc) = (self.table_bytes, self.table_crc);
         let end = self.file.header().payload_bytes;

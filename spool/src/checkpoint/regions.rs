@@ -1,4 +1,4 @@
-//! The table of regions that opens a checkpoint's payload: which pieces of memory follow, in which order.
+//! The region table at the start of a checkpoint's payload: which memory regions follow, in which order.
 
 use crate::header::HeaderError;
 use dc_model::codec::{DecodeError, Reader, Writer};
@@ -6,36 +6,35 @@ use dc_model::codec::{DecodeError, Reader, Writer};
 /// Bytes of one entry: id u32, zero u32, length u64.
 pub(super) const ENTRY_BYTES: usize = 16;
 
-/// The most regions of one checkpoint.
+/// The maximum number of regions in one checkpoint.
 pub const REGIONS_MAX: u32 = 1 << 20;
 
 /// A region to be written, borrowed from the kernel.
 #[derive(Clone, Copy, Debug)]
 pub struct Region<'a> {
-    /// The kernel's own number for it.
+    /// The region's id, chosen by the kernel.
     pub id: u32,
-    /// Its bytes.
     pub data: &'a [u8],
 }
 
-/// A region to be filled.
+/// A region of the kernel's memory to be filled from a checkpoint.
 #[derive(Debug)]
 pub struct RegionMut<'a> {
-    /// The kernel's own number for it.
+    /// The region's id, chosen by the kernel.
     pub id: u32,
-    /// Where its bytes go; the length must be the one that was written.
+    /// The destination; its length must equal the length that was written.
     pub data: &'a mut [u8],
 }
 
-/// An entry of the table.
+/// An entry of a checkpoint's region table.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Entry {
-    /// The kernel's own number for the region.
+    /// The region's id, chosen by the kernel.
     pub id: u32,
     pub bytes: u64,
 }
 
-/// The header fields specific to checkpoints.
+/// Encodes the header fields specific to checkpoints.
 pub(super) fn encode_count(count: u32) -> Vec<u8> {
     let mut w = Writer::new();
     w.u32(count);
@@ -89,7 +88,7 @@ pub(super) fn decode_table(bytes: &[u8], data_bytes: u64) -> Result<Vec<Entry>, 
     read().map_err(HeaderError::Content)
 }
 
-/// An id that comes twice.
+/// Returns an id that occurs twice, if any.
 pub(super) fn repeated(ids: impl Iterator<Item = u32>) -> Option<u32> {
     let mut ids: Vec<u32> = ids.collect();
     ids.sort_unstable();

@@ -1,5 +1,5 @@
-//! Sets: checkpoints of one attempt and step, one of each subtask of a gang. A set counts when all of them
-//! exist and are valid; the ranks of a gang never resume from different sets.
+//! Checkpoint sets: one checkpoint per subtask of a gang, all of the same attempt and step. A set counts only if all
+//! its files exist and are valid; the ranks of a gang never resume from different sets.
 
 use super::{Checkpoints, Found, list_in};
 use crate::files::{Dir, FileError};
@@ -7,16 +7,16 @@ use crate::layout;
 use dc_model::{Attempt, Restart, SubtaskId};
 use std::collections::BTreeMap;
 
-/// The most sets that a node keeps while a gang runs.
+/// The maximum number of checkpoint sets that a node keeps while a gang runs.
 pub const SETS_MAX: usize = 8;
-/// Sets that are verified before an older one is removed.
+/// How many of the newest sets are verified before an older one is removed.
 const VERIFIED_SETS: usize = 2;
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct SetChoice {
     /// The complete sets, newest first; each with its files, in the order of the subtasks asked for.
     pub sets: Vec<(Restart, Vec<Found>)>,
-    /// One line for each file that is there and cannot be used.
+    /// One message for each file that exists but cannot be used.
     pub passed_over: Vec<String>,
 }
 
@@ -25,7 +25,7 @@ impl Checkpoints {
     /// only those older than that one count. Every file of a candidate is read whole.
     ///
     /// # Errors
-    /// When a directory cannot be listed; a file that cannot be read is passed over.
+    /// When a directory cannot be listed. An unreadable file is skipped.
     pub fn newest_sets(
         &self,
         subtasks: &[SubtaskId],
@@ -54,7 +54,7 @@ impl Checkpoints {
         Ok(choice)
     }
 
-    /// The complete sets by their files' names, oldest first.
+    /// Lists the complete sets by file name only, oldest first.
     pub fn list_sets(&self, subtasks: &[SubtaskId]) -> Result<Vec<Restart>, FileError> {
         self.dirs_of(subtasks)?.map_or(Ok(Vec::new()), |dirs| common(&dirs))
     }

@@ -1,4 +1,4 @@
-//! Sets of a gang of three, whole and with holes.
+//! Tests of checkpoint sets in a gang of three, complete and with missing files.
 
 use super::super::tests::{at, spool};
 use super::*;

@@ -221,7 +221,8 @@ fn unfinished_files_of_the_dead_are_swept() {
     assert_eq!(checkpoints.prune(SubtaskId(99), 2, true).unwrap(), Pruned::default());
 }
 
-/// Every call of a write fails once, in each way: the write is an error, no file is in sight, the one before it stays.
+/// Makes every call of a write fail, in each way: the write returns an error, no partial file is visible, and the
+/// previous checkpoint stays.
 #[test]
 fn a_disk_that_fails_leaves_the_one_before() {
     let never = Arc::new(FailingDisk::never());
@@ -253,7 +254,7 @@ fn a_disk_that_fails_leaves_the_one_before() {
             let error = result.unwrap_err();
             let renamed = disk.calls().iter().any(|call| call.op == crate::files::Op::Rename);
             if renamed {
-                // In sight, but whole: its state is unknown to the writer, not to a reader.
+                // The file is visible but complete: only the writer is unsure of its state.
                 assert!(after == before || good.open_verified(SUB, at(1, 2)).is_ok(), "{error}");
             } else {
                 assert_eq!(after, before, "call {first}, {fault:?}: {error}");

@@ -14,10 +14,10 @@ use std::io::Read;
 use std::sync::PoisonError;
 
 impl Checkpoints {
-    /// Writes a checkpoint of `regions`. It is durable when this returns; on an error nothing of it is left.
+    /// Writes a checkpoint of `regions`. The file is durable on return; on an error no file is left.
     ///
     /// # Errors
-    /// When an id comes twice, or any step of writing fails.
+    /// When a region id occurs twice, or any step of writing fails.
     pub fn write(
         &self,
         subtask: SubtaskId,
@@ -38,7 +38,7 @@ impl Checkpoints {
     /// Writes a checkpoint of one region, read from `input` to its end. Returns its length in bytes.
     ///
     /// # Errors
-    /// When `input` fails (`named` tells the user what it is), or any step of writing.
+    /// When reading `input` (described by `named` in messages) or any step of writing fails.
     pub fn write_stream(
         &self,
         subtask: SubtaskId,
@@ -129,7 +129,7 @@ impl Unfinished {
         self.entries.push(Entry { id, bytes: 0 });
     }
 
-    /// Adds to the newest region, piece by piece, so that a piece is in the cache when it is written.
+    /// Appends to the newest region in chunks, so that each is still in the CPU cache when it is written.
     fn append(&mut self, bytes: &[u8]) -> Result<(), CheckpointError> {
         for piece in bytes.chunks(PIECE_BYTES) {
             self.data_crc = crc32c::crc32c_append(self.data_crc, piece);
@@ -151,7 +151,7 @@ impl Unfinished {
     }
 }
 
-/// Header and table of a checkpoint whose regions were written.
+/// Encodes the header and region table, once the regions have been written.
 fn front(
     mut header: Header,
     more: &[u8],

@@ -18,7 +18,7 @@ pub struct Args {
     dir: PathBuf,
 }
 
-/// Prints; status 125 when the journal could be read in part only.
+/// Prints the journal; status 125 if only part of it could be read.
 pub fn run(args: &Args, out: &mut dyn Write) -> Result<u8, Failed> {
     let found = Place::open(&args.dir)?.journal();
     for (seq, record) in &found.replay.records {

@@ -1,4 +1,4 @@
-//! Which checkpoints and results a directory holds, by their names and lengths; none of them is opened.
+//! Lists the checkpoints and results in a directory by name and length, without opening them.
 
 use super::Failed;
 use dc_model::{Attempt, Restart, SubtaskId};

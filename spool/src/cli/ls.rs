@@ -24,12 +24,12 @@ pub struct Args {
     dir: PathBuf,
 }
 
-/// All that is shown.
+/// Everything that `dcspool ls` shows.
 struct Listing {
     place: Place,
     found: Found,
     holdings: Holdings,
-    /// Whether a dcrun has the job now.
+    /// Whether a dcrun holds the job's lock.
     held: bool,
 }
 
@@ -53,7 +53,7 @@ impl Listing {
     }
 }
 
-/// Lists; status 125 when the journal could be read in part only.
+/// Prints the listing; status 125 if only part of the journal could be read.
 pub fn run(args: &Args, out: &mut dyn Write) -> Result<u8, Failed> {
     let place = Place::open(&args.dir)?;
     let holdings = Holdings::of(&place.dir)?;

@@ -1,4 +1,4 @@
-//! The command line of dcspool: which subcommands there are, how they end, and what their errors look like.
+//! The command line of dcspool: subcommands, exit statuses and error messages.
 
 mod dump;
 mod holdings;
@@ -53,7 +53,7 @@ enum Command {
     Dump(dump::Args),
 }
 
-/// How a subcommand ends.
+/// A subcommand's exit status, or its error.
 type Ended = Result<u8, Failed>;
 
 /// Parses the arguments.
@@ -64,7 +64,7 @@ pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Cli, ExitCode> 
     dc_command::parse(NAME, args)
 }
 
-/// Runs the subcommand; gives the program's exit status.
+/// Runs the subcommand and returns the program's exit status.
 pub fn run(cli: Cli) -> ExitCode {
     let mut out = BufWriter::new(io::stdout());
     let ended = match cli.command {

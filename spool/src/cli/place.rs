@@ -1,4 +1,4 @@
-//! The directory that `ls`, `verify` and `dump` look into: a job's, or that of a kernel run by hand.
+//! The directory that `ls`, `verify` and `dump` inspect: the spool of a job or of a standalone kernel.
 
 use super::Failed;
 use dc_model::JobUuid;
@@ -13,7 +13,7 @@ use std::path::Path;
 
 pub struct Place {
     pub dir: Dir,
-    /// The job that the files belong to; all zero when nothing readable says so.
+    /// The job that the files belong to; all zero if no readable file names it.
     pub uuid: JobUuid,
     pub kind: PlaceKind,
 }
@@ -22,12 +22,12 @@ pub enum PlaceKind {
     Job(Box<JobRecord>),
     /// A job's directory whose job record is damaged.
     Damaged(JobError),
-    /// The spool of a kernel run by hand.
+    /// The spool of a kernel run without dcrun.
     ByHand,
 }
 
 impl Place {
-    /// Opens the directory; an error when it is no spool.
+    /// Opens the directory; fails if it is not a spool.
     pub fn open(path: &Path) -> Result<Self, Failed> {
         let dir = Dir::open(path)?;
         match job::load(&dir) {
@@ -41,7 +41,7 @@ impl Place {
         }
     }
 
-    /// The job's record; `None` for a kernel run by hand, an error if it is damaged.
+    /// The job's record; `None` for a standalone kernel, an error if the record is damaged.
     pub fn record(&self) -> Result<Option<&JobRecord>, Failed> {
         match &self.kind {
             PlaceKind::Job(record) => Ok(Some(record)),
@@ -50,7 +50,7 @@ impl Place {
         }
     }
 
-    /// As much of the journal as can be read; nothing for a kernel run by hand.
+    /// Reads as much of the journal as possible; empty for a standalone kernel.
     pub fn journal(&self) -> Found {
         journal::read_found(&self.dir, self.uuid)
     }

@@ -7,7 +7,7 @@ use dc_spool::kernel::{Kernel, KernelError, STREAM_REGION};
 use nix::errno::Errno;
 use std::io::{self, Write};
 
-/// There is no checkpoint: start from the beginning.
+/// Exit status when there is no checkpoint, so the kernel starts from scratch.
 const NONE: u8 = 1;
 
 #[derive(clap::Args, Debug)]
@@ -35,7 +35,7 @@ pub fn run(args: &Args) -> Ended {
         Err(error) => return Err(Failed::from(error)),
     }
     if args.verbose {
-        // The bare number, for a script to take.
+        // Only the number, so that a script can read it.
         let _ = writeln!(io::stderr(), "{}", checkpoint.restart().step);
     }
     Ok(exit::OK)

@@ -3,7 +3,7 @@
 use dc_model::job::JobRecord;
 use dc_model::{Attempt, Record, Restart, ResultMeta, SubtaskId};
 
-/// The state of a subtask, by the words people see.
+/// The state of a subtask, as shown to users.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum State {
     Split,
@@ -36,7 +36,7 @@ pub struct SubtaskState {
     pub state: State,
     /// The newest attempt; 0: none yet.
     pub attempt: Attempt,
-    /// Failures of its own in the newest epoch.
+    /// Failures caused by the subtask itself in the newest epoch.
     pub failures: u32,
     /// The checkpoint that the newest attempt resumed from.
     pub from: Option<Restart>,
@@ -59,12 +59,12 @@ pub enum JobState {
 pub struct States {
     pub job: JobState,
     pub subtasks: Vec<SubtaskState>,
-    /// Records about subtasks that the job does not have.
+    /// Number of records about subtasks that the job does not have.
     pub strangers: usize,
 }
 
 impl States {
-    /// Goes through the records once.
+    /// Computes the states in one pass over the journal's records.
     pub fn of(job: &JobRecord, records: &[(u64, Record)]) -> Self {
         let merges = !job.options.merges.is_empty();
         let subtasks = job.subtasks.iter().map(|subtask| SubtaskState {

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::PathBuf;
 
-/// The status when something is damaged.
+/// Exit status when something is damaged.
 const BAD: u8 = 1;
 
 #[derive(clap::Args, Debug)]
@@ -26,7 +26,7 @@ pub struct Args {
     dir: PathBuf,
 }
 
-/// The findings so far.
+/// Counts and prints the good and damaged files.
 struct Report<'a> {
     out: &'a mut dyn Write,
     good: usize,

@@ -5,7 +5,7 @@ use dc_model::codec::{DecodeError, Format, Layout, Reader, Writer};
 use dc_model::job::ContentHash;
 use dc_model::{CostSums, layout, layouts};
 
-/// The most entries in a file.
+/// The maximum number of entries in a cost file.
 pub const ENTRIES_MAX: usize = 64;
 
 /// The longest file that is written or read.
@@ -18,7 +18,7 @@ pub(super) const MAGIC: [u8; 8] = *b"\x89dcCST\x1a\n";
 pub(super) const HEAD_BYTES: usize = 32;
 pub(super) const ENTRY_BYTES: usize = 104;
 
-/// Why a file is not used.
+/// Why a cost or times file cannot be decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Refused {
     /// Written by a newer dc, in this version.
@@ -43,7 +43,7 @@ layouts! { CostFile;
     struct CostSums { weight, shift: Wide, x, y, xx, xy }
 }
 
-/// A number that is followed by four zeros.
+/// A `u32` padded with four zero bytes.
 struct Wide;
 layout!(Wide: u32, 8,
     |number, w| w.u64((*number).into()), |r| r.u64()?.try_into().map_err(|_| DecodeError::Impossible("padding")));

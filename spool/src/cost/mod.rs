@@ -28,15 +28,15 @@ pub struct CostKey {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CostEntry {
     pub key: CostKey,
-    /// When it was last updated, in seconds since 1970.
+    /// When the entry was last updated, in seconds since 1970.
     pub last_s: u64,
     pub sums: CostSums,
 }
 
-/// All costs known of a kernel: at most [`ENTRIES_MAX`] entries, in the order of their keys.
+/// All measured costs of a kernel: at most [`ENTRIES_MAX`] entries, sorted by key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct KernelCost {
-    /// The kernel, by its content.
+    /// The hash of the kernel's executable.
     pub kernel: ContentHash,
     pub entries: Vec<CostEntry>,
 }
@@ -47,8 +47,8 @@ impl KernelCost {
         Self { kernel, entries: Vec::new() }
     }
 
-    /// Adds a run's measurements. Older ones weigh at most [`OLD_TIMES_MAX`] times as much, so that a few
-    /// runs suffice to adapt to a changed machine. Beyond [`ENTRIES_MAX`] the oldest entry is dropped.
+    /// Adds a run's measurements. Older ones weigh at most [`OLD_WEIGHT_FACTOR_MAX`] times as much, so that a few runs
+    /// suffice to adapt to a changed machine. Beyond [`ENTRIES_MAX`] the oldest entry is dropped.
     pub fn add(&mut self, key: CostKey, taught: CostSums, now_s: u64) {
         match self.entries.binary_search_by_key(&key, |entry| entry.key) {
             Ok(at) => {
@@ -71,10 +71,10 @@ impl KernelCost {
     }
 }
 
-/// The most that all older measurements may weigh, as a multiple of the newest run's.
+/// The maximum weight of all older measurements, as a multiple of the newest run's.
 pub const OLD_TIMES_MAX: u64 = 4;
 
-/// Why costs could not be read or kept. No caller has to act on it.
+/// Why costs could not be read or stored. Callers may ignore this error.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum CostError {
     #[error(transparent)]
@@ -82,12 +82,12 @@ pub enum CostError {
     /// Another dcrun held the directory's lock for too long.
     #[error("{} is locked by another dcrun", shown(.0))]
     Busy(PathBuf),
-    /// A newer dc wrote it; it is left alone.
+    /// A newer dc wrote the file, which is left untouched.
     #[error("{} was written by a newer dc (format {found}; this dc reads up to {known})", shown(.path))]
     Newer {
         path: PathBuf,
         found: u16,
-        /// The newest that is read here.
+        /// The newest version that this dc reads.
         known: u16,
     },
     /// The file is damaged; the next run that measures costs replaces it.

@@ -18,14 +18,14 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The most kernels whose costs are kept; those that ran least recently are dropped.
+/// The maximum number of kernels whose costs are stored; those that ran least recently are dropped.
 pub const KERNELS_MAX: usize = 256;
 
 const COST: &str = ".cost";
 const TIMES: &str = ".times";
 
-/// The lock is held only while a file of a few kilobytes is read and written. A process that finds it taken
-/// retries this often, with this pause, and then keeps nothing.
+/// The lock is held only while a file of a few kilobytes is read and written. A process that finds it taken retries
+/// this often, with this pause, and then stores nothing.
 const LOCK_TRIES: u32 = 25;
 const LOCK_PAUSE: Duration = Duration::from_millis(2);
 
@@ -52,7 +52,7 @@ impl CostDir {
         self.read_file(&name(kernel), (COST_BYTES_MAX, VERSION), |bytes| codec::decode(kernel, bytes))
     }
 
-    /// The times that are kept under this key; `None` where there is no file.
+    /// The measured times stored under this key; `None` if there is no file.
     pub fn read_times(&self, key: ContentHash) -> Result<Option<Measurements>, CostError> {
         self.read_file(&format!("{key}{TIMES}"), (TIMES_BYTES_MAX, times::VERSION), times::decode_times)
     }
@@ -65,7 +65,7 @@ impl CostDir {
     ) -> Result<Option<T>, CostError> {
         let path = self.path.join(name);
         let failed = |error| FileError::io(Op::Read, &path, error);
-        // A single call where nothing is known, as for most short jobs.
+        // Costs one system call if the file is missing, as it is for most short jobs.
         let file = match File::open(&path) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             other => other.map_err(failed)?,
@@ -82,7 +82,7 @@ impl CostDir {
     /// Replaces the times under this key.
     ///
     /// # Errors
-    /// When they cannot be kept; the old file then stays as it was.
+    /// When the times cannot be stored; the old file is then unchanged.
     pub fn write_times(&self, key: ContentHash, times: &Measurements) -> Result<(), CostError> {
         let (dir, _lock) = self.open_locked()?;
         let name = format!("{key}{TIMES}");
@@ -94,7 +94,7 @@ impl CostDir {
     /// Adds a run's measurements to a kernel's file.
     ///
     /// # Errors
-    /// When they cannot be kept; the old file then stays as it was.
+    /// When the measurements cannot be stored; the old file is then unchanged.
     pub fn add(
         &self,
         kernel: ContentHash,
@@ -147,7 +147,7 @@ fn name(kernel: ContentHash) -> String {
     format!("{kernel}{COST}")
 }
 
-/// Removes the oldest files with this ending, and interrupted writers' files. Needs the lock.
+/// Removes the oldest files with this suffix, and files of interrupted writers. The caller holds the lock.
 fn prune(dir: &Dir, ending: &str) -> Result<(), FileError> {
     let mut found: Vec<(i64, OsString)> = Vec::new();
     for entry in dir.list()? {

@@ -1,4 +1,4 @@
-//! Golden bytes and the page; damaged files count as none; runs that end at once lose no data.
+//! Tests of cost files: golden bytes against the documentation, damaged files, and concurrent writers.
 
 use super::codec::{self, ENTRY_BYTES, HEAD_BYTES, Refused};
 use super::*;

@@ -8,19 +8,19 @@ use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-/// So many bytes hold the signature of every format, and the header of an ESRI grid.
+/// Enough bytes to hold the signature of every format, and the header of an ESRI grid.
 const BEGIN_BYTES: u64 = 4096;
 
 /// An open file with variables.
 #[derive(Debug)]
 pub(super) struct Opened {
     pub data: Box<dyn Dataset>,
-    /// Whether it is of NetCDF; other formats have one variable, which dc has named.
+    /// Whether the file is NetCDF; other formats have a single variable, named by dc.
     pub is_netcdf: bool,
     pub map: Option<Map>,
 }
 
-/// `None` for other formats. `path` is that of the file, unless it is in memory only.
+/// Opens a file with variables; `None` for other formats. `path` is `None` if the file is in memory only.
 pub(super) fn open(
     file: &File,
     path: Option<&Path>,
@@ -46,7 +46,7 @@ pub(super) fn begin(file: &File) -> Result<Vec<u8>, DomainError> {
     first_bytes(file, BEGIN_BYTES)
 }
 
-/// Up to so many bytes from the beginning. The file's position is at its beginning afterwards.
+/// Reads up to `limit` bytes from the start of the file, then rewinds it.
 pub(super) fn first_bytes(mut file: &File, most: u64) -> Result<Vec<u8>, DomainError> {
     let mut bytes = Vec::new();
     let rewind = |mut file: &File| io::Seek::rewind(&mut file);
@@ -61,7 +61,7 @@ pub(super) fn unreadable(error: io::Error) -> DomainError {
     })
 }
 
-/// A buffer whose length a file has asked for.
+/// Allocates a zeroed buffer whose size comes from a file; fails if memory is short.
 pub(super) fn buffer(bytes: u64) -> Result<Vec<u8>, DomainError> {
     let (mut all, len) = (Vec::new(), usize::try_from(bytes).unwrap_or(usize::MAX));
     all.try_reserve_exact(len).map_err(|_| DomainError::Memory { bytes })?;
@@ -69,7 +69,7 @@ pub(super) fn buffer(bytes: u64) -> Result<Vec<u8>, DomainError> {
     Ok(all)
 }
 
-/// Makes big-endian values of this machine's.
+/// Converts native-endian values to big-endian in place.
 pub(super) fn to_big_endian(values: &mut [u8], size: usize) {
     if cfg!(target_endian = "little") && size > 1 {
         values.chunks_exact_mut(size).for_each(<[u8]>::reverse);
@@ -117,11 +117,11 @@ impl Dataset for Classic {
 
 /// A format that yields a variable's values in slabs of its own choice.
 pub(super) trait Slabs: std::fmt::Debug {
-    /// The big-endian values around this byte of a variable, and the byte at which they begin.
+    /// Returns the slab that contains byte `at` of a variable: its starting offset and its big-endian values.
     fn slab(&mut self, header: &Header, variable: usize, at: u64) -> Result<(u64, Vec<u8>), DomainError>;
 }
 
-/// Presents such a format as a classic file.
+/// Presents a [`SlabSource`] as a classic NetCDF file.
 #[derive(Debug)]
 pub(super) struct Arranged<S> {
     header: Header,

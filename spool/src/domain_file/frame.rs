@@ -1,4 +1,4 @@
-//! The coordinates that a domain's file gives to a NetCDF file of results.
+//! The coordinates that a NetCDF result file inherits from the domain file.
 
 use super::datasets::{self, Opened};
 use super::{DomainFile, DomainFileError};
@@ -9,14 +9,14 @@ use dc_model::shown::shown;
 use std::fs::File;
 use std::path::Path;
 
-/// A frame, and the file that has the values of its coordinates.
+/// A coordinate frame, and the dataset that holds its coordinate values.
 type Framed = (Frame, Option<Box<dyn Dataset>>);
 
 impl DomainFile {
-    /// What surrounds the domain's cells.
+    /// Reads the domain's coordinate frame.
     ///
     /// # Errors
-    /// When its file cannot be read, or has coordinates and is no longer the same.
+    /// When the domain file cannot be read, or has coordinates and has changed since the job read it.
     pub fn frame(&self) -> Result<Framed, DomainFileError> {
         let (path, nx, ny) = (&self.file.path, self.domain.nx(), self.domain.ny());
         if self.domain.order().is_some() {
@@ -48,7 +48,7 @@ impl DomainFile {
     }
 }
 
-/// The user's mesh, if the file has the parts of one, and that was a regular file.
+/// The user's original mesh file, if `path` holds the parts of a mesh that came from a regular file.
 #[must_use]
 pub fn origin(path: &Path) -> Option<Origin> {
     let opened = datasets::open(&File::open(path).ok()?, Some(path), &Selection::default()).ok()??;

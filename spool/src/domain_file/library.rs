@@ -10,17 +10,17 @@ use std::ffi::{CStr, CString};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-/// A library, and what a user without it is told.
+/// A C library to load at run time, and the advice to print if it is missing.
 #[derive(Debug)]
 pub struct Wanted {
-    /// What needs it.
+    /// The feature that needs the library, for messages.
     pub purpose: &'static str,
-    /// Its file's name without `.so`.
+    /// The library's file name without `.so`.
     pub name: &'static str,
     pub versions: &'static [u32],
     /// The environment variable that may name its file.
     pub variable: &'static str,
-    /// Its packages.
+    /// Commands that install the library.
     pub install: &'static str,
     pub dependency: Option<LibraryDependency>,
 }
@@ -30,7 +30,7 @@ pub struct Wanted {
 pub struct LibraryDependency {
     pub name: &'static str,
     pub versions: &'static [u32],
-    /// Parts of the loader's reason that show that it is missing.
+    /// Substrings of the loader's error that show that this dependency is missing.
     pub signs: &'static [&'static str],
     pub remedy: &'static str,
 }
@@ -43,11 +43,11 @@ pub struct Library {
 }
 
 impl Wanted {
-    /// Loads the file that the variable names; else the library where the system looks, or beside a directory of
-    /// `PATH`, as conda and environment modules have it.
+    /// Loads the file that the environment variable names. Otherwise searches the system's paths, then the `lib`
+    /// directories beside those in `PATH`, as conda and environment modules lay them out.
     ///
     /// # Errors
-    /// Says how to get it, or why the loader refuses it.
+    /// The message says how to install the library, or why the loader rejects it.
     pub fn load(&self) -> Result<Library, DomainError> {
         let Self { purpose, name, variable, install, .. } = self;
         let given = std::env::var_os(variable).filter(|file| !file.is_empty()).map(PathBuf::from);
@@ -94,7 +94,7 @@ impl Wanted {
     }
 }
 
-/// The directories of libraries beside this one.
+/// The `lib` and `lib64` siblings of this directory.
 fn beside(dir: &Path) -> [PathBuf; 2] {
     ["lib", "lib64"].map(|lib| dir.with_file_name(lib))
 }
@@ -123,7 +123,7 @@ pub enum LoadError {
 /// Loads a path, or a name that the system looks up. `scope` is `RTLD_LOCAL` or `RTLD_GLOBAL`.
 ///
 /// # Errors
-/// Tells a missing file from one that cannot be used.
+/// Distinguishes a missing file from an unusable one.
 pub fn open(file: &Path, scope: c_int) -> Result<*mut c_void, LoadError> {
     let name = CString::new(file.as_os_str().as_bytes()).map_err(|_| LoadError::NotFound)?;
     if name.as_bytes().contains(&b'/') && !file.exists() {
@@ -149,7 +149,7 @@ impl Library {
     /// `F` is the pointer type of this function.
     ///
     /// # Errors
-    /// When the library does not have it.
+    /// When the library lacks the function.
     pub unsafe fn function<F: Copy>(&self, name: &CStr) -> Result<F, DomainError> {
         const { assert!(size_of::<F>() == size_of::<*mut c_void>()) };
         // SAFETY: the handle is open, and the name a C string.

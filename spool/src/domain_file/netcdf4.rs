@@ -32,7 +32,7 @@ const NAME_BYTES: usize = 257;
 const SLAB_BYTES: u64 = 32 << 20;
 /// Holds the compressed chunks that successive slabs share.
 const CACHE_BYTES: usize = 256 << 20;
-/// Groups that contain each other are followed so far.
+/// Nesting limit for groups, which may contain each other.
 const DEPTH_MAX: usize = 16;
 
 /// libnetcdf is not thread-safe, even for different files. Every call of it is made with this lock.
@@ -152,7 +152,7 @@ impl NetCdf4 {
         self.check(unsafe { ask(group, &raw mut count, ids.as_mut_ptr()) }).map(|()| ids)
     }
 
-    /// Adds the variables that have numbers or letters. `known`: the header's number of each dimension so far.
+    /// Adds the group's numeric and character variables. `known`: the header's index of each dimension seen so far.
     fn add_group(
         &mut self,
         group: c_int,
@@ -210,7 +210,7 @@ impl NetCdf4 {
         Ok(())
     }
 
-    /// A type of numbers or letters; of an enumeration, that of its numbers.
+    /// Maps a NetCDF type id to a numeric or character type; an enumeration maps to its base type.
     fn kind(&self, group: c_int, kind: c_int) -> Option<Type> {
         Type::of_number(kind as u32).or_else(|| {
             let (mut base, mut class, ask) = (0, 0, self.api.nc_inq_user_type);
@@ -261,7 +261,7 @@ impl NetCdf4 {
 }
 
 impl Slabs for NetCdf4 {
-    /// Rows of the last two axes.
+    /// Reads whole rows of the last two axes.
     fn slab(&mut self, header: &Header, nth: usize, at: u64) -> Result<(u64, Vec<u8>), DomainError> {
         let (variable, (group, id)) = (&header.variables[nth], self.ids[nth]);
         let _lock = lock_library();

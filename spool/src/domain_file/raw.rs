@@ -1,4 +1,4 @@
-//! Raw values without a header, as MITgcm has them. In place of a variable's name stand their shape and type:
+//! Raw values without a header, as MITgcm writes them. The shape and type replace the variable name:
 //! `COLUMNSxROWS[xLEVELS…],TYPE`, as in `90x40,f4be`.
 
 use super::datasets::{Arranged, Slabs, buffer, unreadable};

@@ -1,4 +1,5 @@
-//! The first image of a TIFF file, by libtiff, with GDAL's missing value and scale, and GeoTIFF's place on the map.
+//! Reads the first image of a TIFF file through libtiff, with GDAL's missing value and scale, and GeoTIFF's
+//! georeferencing.
 //!
 //! Unsafe because it calls a C library by pointers.
 #![allow(unsafe_code)]
@@ -102,7 +103,7 @@ struct Shape {
     height: u64,
     is_tiled: bool,
     bits: u64,
-    /// The bands that lie together in a tile.
+    /// Number of bands interleaved in one tile.
     interleaved: u64,
     /// The value of tiles that the file leaves out.
     absent: [u8; 8],
@@ -167,7 +168,7 @@ pub(super) fn open(file: File, band: u64) -> Result<(Arranged<Tiff>, Map), Domai
     Ok((Arranged::new(header, it), map))
 }
 
-/// A number as this machine holds it in a type, in the first bytes.
+/// Encodes a number as `dtype` in native byte order, in the leading bytes.
 fn native(dtype: Dtype, number: f64) -> [u8; 8] {
     let bits = match dtype {
         Dtype::F4 => (number as f32).to_bits().into(),
@@ -178,14 +179,14 @@ fn native(dtype: Dtype, number: f64) -> [u8; 8] {
 }
 
 impl Tiff {
-    /// `T` is the type that libtiff has for the tag.
+    /// Reads a scalar tag. `T` must be libtiff's type for the tag.
     fn number<T: Default>(&self, tag: u32) -> Option<T> {
         let mut value = T::default();
         // SAFETY: each of this file's calls names the tag's type.
         (unsafe { (self.api.TIFFGetField)(self.handle, tag, &raw mut value) } == 1).then_some(value)
     }
 
-    /// `T` is the tag's type. Empty if the file has no such list.
+    /// Reads a list tag, empty if absent. `T` must be the tag's type.
     fn list<T: Copy>(&self, (tag, kind): (u32, c_int)) -> Vec<T> {
         let (api, mut values, mut long, mut short) = (&self.api, null::<T>(), 0u32, 0u16);
         // SAFETY: a field is found only if it has this type, and says how its length is passed.
@@ -213,7 +214,7 @@ impl Tiff {
         String::from_utf8_lossy(&self.list::<u8>(tag)).trim_end_matches('\0').to_owned()
     }
 
-    /// `None` without a place, or if rows do not run along x.
+    /// The georeferencing; `None` if there is none, or if rows do not run along x.
     fn map(&self) -> Option<Map> {
         let keys = self.list::<u16>(GEO_KEYS);
         let key = |id| keys.chunks_exact(4).skip(1).find(|key| key[0] == id && key[1] == 0).map(|key| key[3]);

@@ -1,4 +1,4 @@
-//! A disk that fails its N-th call, once or from then on, and keeps a list of all calls.
+//! A disk that fails its N-th call, once or from then on, and logs all calls.
 
 use crate::files::{Disk, Linux, Locked, Op};
 use nix::errno::Errno;
@@ -27,11 +27,11 @@ fn reads(op: Op) -> bool {
     matches!(op, Op::Open | Op::Stat | Op::Read | Op::List | Op::Lock)
 }
 
-/// A call that was made.
+/// A logged disk call.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Call {
     pub op: Op,
-    /// The name it was given, if it has one.
+    /// The file name passed to the call, if any.
     pub name: Option<String>,
 }
 
@@ -65,14 +65,14 @@ impl FailingDisk {
         Self { ops: reads, ..Self::new(first, fault, persistent) }
     }
 
-    /// Does nothing from its `first`-th call on, undoing included: the disk then holds what a process leaves
-    /// that is killed at that call.
+    /// Fails every change from the `first`-th call on, including cleanup. The disk then looks as if the process had
+    /// been killed at that call.
     #[must_use]
     pub fn stopping(first: usize) -> Self {
         Self { ops: |op| !reads(op), ..Self::new(first, Fault::Error(Errno::EIO), true) }
     }
 
-    /// Never fails; only keeps the list.
+    /// Never fails; only logs the calls.
     #[must_use]
     pub fn never() -> Self {
         Self::new(usize::MAX, Fault::Short, false)
@@ -212,7 +212,7 @@ pub struct FullDisk {
 }
 
 impl FullDisk {
-    /// Takes `allocations` reservations, then no more.
+    /// Allows `allocations` space reservations, then fails all others.
     #[must_use]
     pub fn after_allocations(allocations: usize) -> Self {
         Self { left: Mutex::new(allocations), reserved_bytes: Mutex::new(0) }

@@ -1,4 +1,4 @@
-//! The fakes: disks that fail on purpose. For tests only; nothing here is in a program that is installed.
+//! Fake disks that fail on purpose. For tests only; no installed program contains them.
 
 mod failing_disk;
 mod power_cut;

@@ -73,8 +73,8 @@ impl PowerCut {
         self.state().nodes.iter().map(of).sum()
     }
 
-    /// Lays out, in the empty directory `image`, a possible state after the cut. `has_happened` decides for
-    /// each change that is not known to be durable, always in the same order.
+    /// Writes one possible post-cut state into the empty directory `image`. `has_happened` decides for each change that
+    /// is not known to be durable, always in the same order.
     pub fn lay_out(&self, image: &Path, mut has_happened: impl FnMut() -> bool) -> std::io::Result<()> {
         let state = self.state();
         lay_out(&state.nodes, 0, image, &mut has_happened)

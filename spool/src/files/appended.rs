@@ -1,4 +1,4 @@
-//! A file that grows under its final name, for records whose reader can tell a torn end.
+//! A file that grows under its final name, for records whose reader can detect a torn tail.
 
 use super::{Dir, FileError, Op};
 use nix::errno::Errno;
@@ -14,7 +14,7 @@ pub struct Appended {
 }
 
 impl Appended {
-    /// Makes an empty file, and its name durable.
+    /// Creates an empty file and makes its directory entry durable.
     ///
     /// # Errors
     /// When the name is taken, or any step fails.
@@ -24,7 +24,8 @@ impl Appended {
         Ok(Self { dir: dir.clone(), name, file, len_bytes: 0 })
     }
 
-    /// Appends all of `bytes`: they outlast this process, and after [`Appended::sync`] the machine.
+    /// Appends all of `bytes`. The data survives a crash of this process, and after [`AppendOnlyFile::sync`] a crash of
+    /// the machine.
     pub fn append(&mut self, mut bytes: &[u8]) -> Result<(), FileError> {
         while !bytes.is_empty() {
             match self.dir.disk().write(self.file.as_fd(), bytes, self.len_bytes) {

@@ -35,7 +35,7 @@ struct Inner {
     disk: Arc<dyn Disk>,
 }
 
-/// An opened directory; a clone is the same one.
+/// An open directory. Clones share the descriptor.
 #[derive(Clone, Debug)]
 pub struct Dir(Arc<Inner>);
 
@@ -43,18 +43,18 @@ impl Dir {
     /// Opens a directory by path, following symbolic links.
     ///
     /// # Errors
-    /// When it is not there, is no directory, or may not be read.
+    /// When the path is missing, not a directory, or unreadable.
     pub fn open(path: &Path) -> Result<Self, FileError> {
         Self::open_on(Arc::new(Linux), path)
     }
 
-    /// Like [`Dir::open`], on `disk`, which is also used for all that is opened through this directory.
+    /// Like [`OpenDir::open`], on `disk`, which is also used for everything opened through this directory.
     pub fn open_on(disk: Arc<dyn Disk>, path: &Path) -> Result<Self, FileError> {
         let fd = disk.open_dir(path).map_err(|errno| FileError::os(Op::Open, path, errno))?;
         Ok(Self(Arc::new(Inner { fd, path: path.to_owned(), disk })))
     }
 
-    /// Makes a directory that is not there yet, and makes its entry durable: the parent is synced.
+    /// Creates a new directory, and syncs its parent to make the entry durable.
     ///
     /// # Errors
     /// When the name is taken, the parent is missing, or any step fails.
@@ -62,7 +62,7 @@ impl Dir {
         Self::create_new_on(Arc::new(Linux), path, mode)
     }
 
-    /// Like [`Dir::create_new`], on the given disk.
+    /// Like [`OpenDir::create_new`], on the given disk.
     pub fn create_new_on(disk: Arc<dyn Disk>, path: &Path, mode: u32) -> Result<Self, FileError> {
         let (parent, name) = Self::parent_on(disk, path)?;
         let dir = parent.make_subdir(&name, mode)?;
@@ -85,34 +85,33 @@ impl Dir {
         Ok((Self::open_on(disk, parent)?, name.to_owned()))
     }
 
-    /// The path it was opened by.
+    /// The path by which the directory was opened.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.0.path
     }
 
-    /// The disk it is on.
     #[must_use]
     pub fn disk(&self) -> &dyn Disk {
         &*self.0.disk
     }
 
-    /// The disk it is on, to open another directory with.
+    /// A shared handle to the disk, for opening another directory.
     #[must_use]
     pub fn shared_disk(&self) -> Arc<dyn Disk> {
         Arc::clone(&self.0.disk)
     }
 
-    /// Path of a name in it, for messages and for other processes.
+    /// The full path of an entry, for messages and for other processes.
     #[must_use]
     pub fn path_of(&self, name: impl AsRef<OsStr>) -> PathBuf {
         self.0.path.join(name.as_ref())
     }
 
-    /// Opens a directory in it; a symbolic link is not followed.
+    /// Opens a subdirectory; a symbolic link is not followed.
     ///
     /// # Errors
-    /// When it is not there, or is not a directory.
+    /// When the entry is missing or not a directory.
     pub fn subdir(&self, name: impl AsRef<OsStr>) -> Result<Self, FileError> {
         let name = self.component(Op::Open, name.as_ref())?;
         let path = self.path_of(name);
@@ -121,8 +120,8 @@ impl Dir {
         Ok(Self(Arc::new(Inner { fd, path, disk: Arc::clone(&self.0.disk) })))
     }
 
-    /// Makes a directory in it and opens it. The caller makes the entry durable by [`Dir::sync`] of this
-    /// directory: one sync covers several entries.
+    /// Creates and opens a subdirectory. The caller makes the entry durable with [`OpenDir::sync`] on this directory:
+    /// one sync covers several entries.
     ///
     /// # Errors
     /// When the name is taken, or the directory cannot be created.
@@ -134,10 +133,10 @@ impl Dir {
         self.subdir(name)
     }
 
-    /// Opens a directory in it, creating it durably if missing. Concurrent callers all succeed.
+    /// Opens a subdirectory, creating it durably if missing. Concurrent callers all succeed.
     ///
     /// # Errors
-    /// When it does not exist and cannot be created.
+    /// When the subdirectory is missing and cannot be created.
     pub fn subdir_or_make(&self, name: impl AsRef<OsStr>, mode: u32) -> Result<Self, FileError> {
         let name = name.as_ref();
         match self.subdir(name) {
@@ -162,7 +161,7 @@ impl Dir {
         self.disk().sync_dir(self.as_fd()).map_err(|errno| FileError::os(Op::SyncDir, self.path(), errno))
     }
 
-    /// The names in it, in byte order.
+    /// The directory's entries, sorted bytewise by name.
     pub fn list(&self) -> Result<Vec<Entry>, FileError> {
         let names = self.disk().list(self.as_fd());
         let names = names.map_err(|errno| FileError::os(Op::List, self.path(), errno))?;
@@ -194,7 +193,7 @@ impl Dir {
     /// Opens a regular file for reading; a symbolic link is not followed, and a pipe does not block.
     ///
     /// # Errors
-    /// When it is not there, is not a regular file, or may not be read.
+    /// When the file is missing, not a regular file, or unreadable.
     pub fn open_file(&self, name: impl AsRef<OsStr>) -> Result<ReadFile, FileError> {
         let name = self.component(Op::Open, name.as_ref())?;
         ReadFile::open(self, name)
@@ -204,7 +203,7 @@ impl Dir {
     /// change is durable only after a sync of the file.
     ///
     /// # Errors
-    /// When it is not there, is not a regular file, or may not be written.
+    /// When the file is missing, not a regular file, or not writable.
     pub fn set_len(&self, name: impl AsRef<OsStr>, len_bytes: u64) -> Result<(), FileError> {
         let name = self.component(Op::SetLen, name.as_ref())?;
         let path = self.path_of(name);
@@ -219,8 +218,8 @@ impl Dir {
     /// Reads a whole regular file of at most `bytes_max` bytes.
     ///
     /// # Errors
-    /// As [`Dir::open_file`]; [`Reason::TooLarge`] for a larger one, of which nothing is read; [`Reason::Shorter`] for
-    /// one that ends before the length it had when it was opened.
+    /// As [`OpenDir::open_file`]; [`FileErrorCause::TooLarge`] for a larger file, of which nothing is read;
+    /// [`FileErrorCause::Truncated`] for one that shrank after it was opened.
     pub fn read(&self, name: impl AsRef<OsStr>, bytes_max: u64) -> Result<Vec<u8>, FileError> {
         let file = self.open_file(name)?;
         let bytes = file.len_bytes();
@@ -231,7 +230,7 @@ impl Dir {
         file.read_front(bytes)
     }
 
-    /// Begins a new file under a temporary name; see [`NewFile`].
+    /// Starts a new file under a temporary name; see [`AtomicFile`].
     pub fn new_file(&self, mode: u32) -> Result<NewFile, FileError> {
         NewFile::begin(self.clone(), mode)
     }
@@ -254,8 +253,8 @@ impl Dir {
         file.commit(name)
     }
 
-    /// Makes an empty file that must not exist yet, under its final name. The caller makes the entry durable
-    /// by [`Dir::sync`].
+    /// Creates an empty file under its final name, which must be free. The caller makes the entry durable with
+    /// [`OpenDir::sync`].
     ///
     /// # Errors
     /// When the name is taken, or the file cannot be created.
@@ -267,7 +266,7 @@ impl Dir {
             .map_err(|errno| FileError::os(Op::Create, &self.path_of(name), errno))
     }
 
-    /// Removes a file; `false` when there is none. Not durable before [`Dir::sync`].
+    /// Removes a file; `false` when there is none. Not durable before [`OpenDir::sync`].
     pub fn remove(&self, name: impl AsRef<OsStr>) -> Result<bool, FileError> {
         let name = self.component(Op::Remove, name.as_ref())?;
         match self.disk().remove(self.as_fd(), name) {
@@ -277,10 +276,10 @@ impl Dir {
         }
     }
 
-    /// Removes an empty directory; `false` when there is none. Not durable before [`Dir::sync`].
+    /// Removes an empty directory; `false` when there is none. Not durable before [`OpenDir::sync`].
     ///
     /// # Errors
-    /// When it is not empty, or cannot be removed.
+    /// When the directory is not empty, or cannot be removed.
     pub fn remove_subdir(&self, name: impl AsRef<OsStr>) -> Result<bool, FileError> {
         let name = self.component(Op::RemoveDir, name.as_ref())?;
         match self.disk().remove_dir(self.as_fd(), name) {

@@ -1,5 +1,5 @@
-//! The interface between dc and the disk: every system call that reads or changes a file system. [`Linux`]
-//! makes the calls; the fakes for tests wrap it and inject failures.
+//! The interface between dc and the disk: every system call that reads or changes a file system. [`RealDisk`] makes the
+//! calls; the fakes for tests wrap it and inject failures.
 
 use super::Locked;
 use nix::errno::Errno;
@@ -49,7 +49,7 @@ pub trait Disk: Send + Sync + fmt::Debug {
         nix::unistd::ftruncate(file, to_off(len)?)
     }
 
-    /// Writes some of `bytes` at `offset`; gives back how many.
+    /// Writes some of `bytes` at `offset`; returns how many.
     fn write(&self, file: BorrowedFd<'_>, bytes: &[u8], offset: u64) -> nix::Result<usize> {
         nix::sys::uio::pwrite(file, bytes, to_off(offset)?)
     }
@@ -137,7 +137,7 @@ pub trait Disk: Send + Sync + fmt::Debug {
         nix::sys::stat::fstatat(dir, name, AtFlags::AT_SYMLINK_NOFOLLOW)
     }
 
-    /// Reads some bytes at `offset`; gives back how many, 0 at the end.
+    /// Reads some bytes at `offset`; returns how many, 0 at the end of the file.
     fn read(&self, file: BorrowedFd<'_>, out: &mut [u8], offset: u64) -> nix::Result<usize> {
         nix::sys::uio::pread(file, out, to_off(offset)?)
     }

@@ -6,12 +6,12 @@ use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// An operation on a file or directory; each is one system call of a [`super::Disk`].
+/// An operation on a file or directory; each is one system call of a [`super::DiskIo`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Op {
     Open,
     Read,
-    /// Looking up what a name or an open file is.
+    /// stat(2) of a name or an open file.
     Stat,
     List,
     Create,
@@ -35,7 +35,7 @@ pub enum Op {
 }
 
 impl Op {
-    /// What was tried: "cannot …".
+    /// The verb for "cannot …" messages.
     fn text(self) -> &'static str {
         match self {
             Self::Open => "open",
@@ -61,15 +61,15 @@ impl Op {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Reason {
     Os(Errno),
-    /// It is a directory, a device, a pipe or a symbolic link, where only a regular file will do.
+    /// The entry is a directory, device, pipe or symbolic link, but a regular file is required.
     NotRegular,
-    /// It is larger than the reader accepts.
+    /// The file is larger than the reader accepts.
     TooLarge {
         bytes: u64,
         /// The largest length accepted.
         bytes_max: u64,
     },
-    /// It ends before the length it had when it was opened.
+    /// The file shrank after it was opened.
     Shorter,
     /// A name with a slash, an empty one, `.` or `..`, where one component is meant.
     BadName,
@@ -82,7 +82,7 @@ pub enum Reason {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct FileError {
     pub op: Op,
-    /// On which path, as the user would find it.
+    /// The affected path, as the user would write it.
     pub path: PathBuf,
     pub reason: Reason,
 }
@@ -114,19 +114,19 @@ impl FileError {
         }
     }
 
-    /// Whether it failed because there is no such file or directory.
+    /// Whether the cause is a missing file or directory.
     #[must_use]
     pub fn is_not_found(&self) -> bool {
         self.errno() == Some(Errno::ENOENT)
     }
 
-    /// Whether it failed because the name is taken.
+    /// Whether the cause is that the name already exists.
     #[must_use]
     pub fn is_exists(&self) -> bool {
         self.errno() == Some(Errno::EEXIST)
     }
 
-    /// Whether it failed because the disk, or the user's quota on it, is full.
+    /// Whether the cause is a full disk or an exhausted quota.
     #[must_use]
     pub fn is_full(&self) -> bool {
         matches!(self.errno(), Some(Errno::ENOSPC | Errno::EDQUOT))

@@ -5,7 +5,7 @@ use nix::errno::Errno;
 use std::fs::{File, TryLockError};
 use std::os::fd::{AsFd, BorrowedFd};
 
-/// The file, locked as long as this lives.
+/// A file that stays locked until dropped.
 #[derive(Debug)]
 pub struct Locked(File);
 
@@ -13,7 +13,7 @@ impl Locked {
     /// Takes an exclusive lock; never waits.
     ///
     /// # Errors
-    /// The file with the errno: `EWOULDBLOCK` when somebody else has a lock.
+    /// Returns the file with the errno: `EWOULDBLOCK` if another process holds a lock.
     pub fn alone(file: File) -> Result<Self, (File, Errno)> {
         let taken = file.try_lock();
         Self::of(file, taken)

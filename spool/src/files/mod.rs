@@ -1,4 +1,4 @@
-//! The file rules, in the one place that knows them. Everything dc makes durable goes through here:
+//! Crash-safe file operations. Every durable write in dc follows these rules:
 //!
 //! 1. a file begins under a temporary name in the directory where it will live: `O_EXCL`, `O_NOFOLLOW`, `O_CLOEXEC`;
 //! 2. all of it is written; a short write is continued, never taken for a complete one;
@@ -7,7 +7,7 @@
 //! 5. the directory is synced; after making a directory, its parent;
 //! 6. an error in 3 to 5 leaves the state unknown: it is a failure, and nothing is tried a second time.
 //!
-//! No format is known here.
+//! This module knows no file formats.
 
 mod appended;
 mod dir;

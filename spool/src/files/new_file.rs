@@ -17,7 +17,7 @@ const TRIES_MAX: u32 = 16;
 pub struct NewFile {
     dir: Dir,
     tmp: OsString,
-    /// `None` once it is closed.
+    /// `None` once the file is closed.
     fd: Option<OwnedFd>,
     /// Where the next sequential write goes, in bytes.
     at: u64,
@@ -30,7 +30,7 @@ pub struct NewFile {
 }
 
 impl NewFile {
-    /// Begins a file in `dir`. `mode` is cut by the umask.
+    /// Creates a temporary file in `dir`. `mode` is masked by the umask.
     pub(super) fn begin(dir: Dir, mode: u32) -> Result<Self, FileError> {
         let failed = |errno| FileError::os(Op::Create, &dir.path_of(TMP_PREFIX), errno);
         let mut tries = 0;
@@ -49,9 +49,9 @@ impl NewFile {
         Self { dir, tmp, fd: Some(fd), at: 0, gone: false, target: None, _lock: lock }
     }
 
-    /// Begins the file that will be at `path`, outside any spool; end it with [`NewFile::commit_target`]. If
-    /// `path` is a symbolic link, the file it points to is replaced, not the link. The mode is that of the
-    /// replaced file, else 0666 cut by the umask.
+    /// Starts the file that will replace `path`, outside any spool; finish it with [`AtomicFile::commit_target`]. If
+    /// `path` is a symbolic link, the file it points to is replaced, not the link. The mode is that of the replaced
+    /// file, else 0666 masked by the umask.
     ///
     /// # Errors
     /// When the directory cannot be opened, or when something is there that is not a regular file: a device or a
@@ -60,7 +60,7 @@ impl NewFile {
         Self::at_target_on(Arc::new(Linux), path)
     }
 
-    /// Like [`NewFile::at_target`], on the given disk.
+    /// Like [`AtomicFile::for_target`], on the given disk.
     pub fn at_target_on(disk: Arc<dyn super::Disk>, path: &Path) -> Result<Self, FileError> {
         let real = Self::real_target(path)?;
         let (dir, name) = Dir::parent_on(disk, &real)?;
@@ -84,7 +84,7 @@ impl NewFile {
     /// Resolves the symbolic links of a path; the file itself need not exist yet.
     ///
     /// # Errors
-    /// When links lead in a circle, or may not be followed.
+    /// When the links form a loop, or may not be followed.
     pub fn real_target(path: &Path) -> Result<PathBuf, FileError> {
         let mut real = path.to_owned();
         loop {
@@ -149,12 +149,12 @@ impl NewFile {
     /// Makes the file durable under `name`, replacing an existing one.
     ///
     /// # Errors
-    /// Any of sync, close, rename and the directory's sync. Until the rename the old one is untouched.
+    /// When the sync, close, rename or directory sync fails. Until the rename the old file is untouched.
     pub fn commit(self, name: impl AsRef<OsStr>) -> Result<(), FileError> {
         self.finish(name.as_ref(), true, true)
     }
 
-    /// As [`NewFile::commit`] under the name given to [`NewFile::at_target`].
+    /// Like [`AtomicFile::commit`], under the name given to [`AtomicFile::for_target`].
     pub fn commit_target(mut self) -> Result<(), FileError> {
         match self.target.take() {
             Some(name) => self.finish(&name, true, true),
@@ -169,7 +169,7 @@ impl NewFile {
         self.finish(name.as_ref(), false, true)
     }
 
-    /// Like [`NewFile::commit_noreplace`], without the directory's sync: the caller must call [`Dir::sync`]
+    /// Like [`AtomicFile::commit_noreplace`], without the directory's sync: the caller must call [`OpenDir::sync`]
     /// before it acknowledges the file; one sync covers several entries.
     pub fn commit_noreplace_unsynced(self, name: impl AsRef<OsStr>) -> Result<(), FileError> {
         self.finish(name.as_ref(), false, false)

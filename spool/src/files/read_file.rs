@@ -45,7 +45,7 @@ impl ReadFile {
         &self.path
     }
 
-    /// Its length when it was opened.
+    /// The file's length when it was opened.
     #[must_use]
     pub fn len_bytes(&self) -> u64 {
         self.stat.st_size.unsigned_abs()
@@ -56,7 +56,7 @@ impl ReadFile {
         self.stat.st_ino
     }
 
-    /// The descriptor, to lock it.
+    /// Returns the descriptor, for example to lock it.
     #[must_use]
     pub fn into_fd(self) -> OwnedFd {
         self.fd
@@ -65,7 +65,7 @@ impl ReadFile {
     /// Fills all of `out` from `at` on.
     ///
     /// # Errors
-    /// When it cannot be read; [`Reason::Shorter`] when it ends too early.
+    /// When the file cannot be read; [`FileErrorCause::Truncated`] when it ends too early.
     pub fn read_exact_at(&self, out: &mut [u8], at: u64) -> Result<(), FileError> {
         let failed = |reason| FileError { op: Op::Read, path: self.path.clone(), reason };
         let mut filled = 0;
@@ -80,7 +80,7 @@ impl ReadFile {
         Ok(())
     }
 
-    /// Its first `bytes` bytes, or all where it has fewer.
+    /// Reads the first `bytes` bytes, or the whole file if it is shorter.
     pub fn read_front(&self, bytes: u64) -> Result<Vec<u8>, FileError> {
         let mut out = Vec::new();
         let bytes = usize::try_from(bytes.min(self.len_bytes())).unwrap_or(usize::MAX);

@@ -1,5 +1,5 @@
-//! The file rules with every call made to fail in turn: the new content is there, durable, or the old one is intact
-//! and nothing else is left.
+//! Tests of the file operations with every call failing in turn: either the new content is durable, or the old is
+//! intact and nothing else is left.
 
 use super::*;
 use crate::fakes::{FailingDisk, Fault};
@@ -16,7 +16,7 @@ fn names(dir: &Path) -> Vec<String> {
     names
 }
 
-/// Runs `act` with a fault at call 0, 1, 2 … until a run meets none; gives `check` each run's outcome.
+/// Runs `act` with a fault at call 0, 1, 2 … until a run hits none, and passes each run's outcome to `check`.
 fn with_every_fault<T>(
     set_up: impl Fn(&Path),
     act: impl Fn(&Dir) -> Result<T, FileError>,

@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::xxh3_64;
 /// Each lost race against another writer of the same target costs a try.
 const TRIES_MAX: u32 = 16;
 
-/// A temporary file, open for writing.
+/// A temporary file beside its target, open for writing.
 #[derive(Debug)]
 pub(super) struct Begun {
     pub tmp: OsString,
@@ -49,7 +49,7 @@ pub(super) fn begin(dir: &Dir, target: &OsStr, mode: u32) -> nix::Result<Option<
 enum Claim {
     Locked(Locked),
     Lockless,
-    /// Another writer took it for a leftover before it was locked, and removed it.
+    /// Another writer mistook the file for a leftover before it was locked, and removed it.
     Gone,
 }
 
@@ -62,7 +62,7 @@ fn try_claim(dir: &Dir, tmp: &OsStr, fd: &OwnedFd) -> nix::Result<Claim> {
     }
 }
 
-/// Removes a killed writer's file. `false`: it is still being written, or cannot be removed.
+/// Removes a killed writer's file. Returns `false` if it is still being written, or cannot be removed.
 fn try_remove_left(dir: &Dir, tmp: &OsStr) -> bool {
     let disk = dir.disk();
     let old = match disk.open_to_write(dir.as_fd(), tmp) {

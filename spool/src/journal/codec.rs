@@ -1,5 +1,5 @@
-//! A decision's bytes in the journal. The numbers and layouts are the format: they never change their meaning; a new
-//! kind of decision gets a new number.
+//! The encoding of journal records. Type numbers and layouts are part of the format and never change meaning; a new
+//! kind of record gets a new number.
 
 use dc_model::codec::{Absent, DecodeError, Format, Variants, Writer};
 use dc_model::stored::Stored;
@@ -42,7 +42,7 @@ const MERGED: u16 = 10;
 const ENDED: u16 = 11;
 const NODE: u16 = 80;
 const MEASURED: u16 = 81;
-/// Of a rank whose time outside MPI is known; otherwise it is [`MEASURED`].
+/// Used when the rank's time outside MPI is known; otherwise the type is [`MEASURED`].
 const MEASURED_WORK: u16 = 82;
 const RAISED: u16 = 96;
 const ADJUSTED: u16 = 97;
@@ -87,7 +87,7 @@ struct Positive;
 layout!(Positive: u64, 8,
     |ns, w| w.u64(*ns), |r| Some(r.u64()?).filter(|ns| *ns != 0).ok_or(DecodeError::Impossible("time")));
 
-/// Options and enums of a fixed length: what a value does not use is zeros.
+/// Fixed-length encoding of options and enums; unused bytes are zero.
 struct Fixed;
 
 layout!(Fixed: Option<u64>, 12,
@@ -133,7 +133,7 @@ layout!(Fixed: StopReason, 2,
     _ => return Err(DecodeError::Unknown("reason of stopping")),
 }));
 
-// The two flags stand within the outcome.
+// The two flags are stored between the outcome's fields.
 layout!(Fixed: (Outcome, bool, bool), 8,
 |&(outcome, advanced, retry), w| {
     let (kind, value, errno) = match outcome {
@@ -169,7 +169,7 @@ pub(super) fn encode(record: &Record, w: &mut Writer) {
     Journal::put_fields(record, w);
 }
 
-/// Reads a record of this type number.
+/// Decodes a record of the given type number.
 pub(super) fn decode(number: u16, payload: &[u8]) -> Result<Record, DecodeError> {
     Journal::from_payload(number, payload)
 }

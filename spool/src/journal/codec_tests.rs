@@ -1,4 +1,4 @@
-//! Every record type there and back; golden bytes; the table of types.
+//! Round trips of every record type, golden bytes, and the table of types.
 
 use super::super::samples::records;
 use super::*;

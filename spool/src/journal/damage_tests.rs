@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 const JOB: JobUuid = JobUuid([5; 16]);
 
-/// A journal, and what must still be read from it when it is damaged.
+/// A sample journal, with what must remain readable when it is damaged.
 struct Journal {
     tmp: tempfile::TempDir,
     dir: Dir,
@@ -120,7 +120,7 @@ fn every_cut_and_fill_gives_a_beginning() {
                 let what = format!("fill {nth} from byte {at} on");
                 let bytes = [kept, fill].concat();
                 cuts += 1;
-                // A tail that is lost completely takes the proof of its existence with it, but nothing more.
+                // A completely lost tail leaves no evidence that it existed, but nothing before it may be lost.
                 match journal.read_with(&bytes, &what) {
                     Ok((found, _)) if at >= journal.used => {
                         assert_eq!(found, journal.records.len(), "{what}")

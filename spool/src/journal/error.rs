@@ -1,24 +1,23 @@
-//! Why a journal cannot be written or read.
+//! Errors of the job journal.
 
 use crate::files::FileError;
 use crate::header::HeaderError;
 use crate::layout;
 use thiserror::Error;
 
-/// Why a journal cannot be written or read. Nothing was changed on disk by reading.
+/// Why a journal cannot be written or read. Reading never changes anything on disk.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum JournalError {
     /// An I/O error. After a failed write or sync, the writer accepts nothing more.
     #[error(transparent)]
     File(#[from] FileError),
-    /// A segment's header is not accepted.
+    /// A segment's header is invalid.
     #[error("{}: {error}", layout::journal(*.segment))]
     Header {
         segment: u32,
-        /// What is wrong with it.
         error: HeaderError,
     },
-    /// A segment is not there, though a later one is.
+    /// A segment is missing, though a later one exists.
     #[error("{} is missing: the job cannot be resumed; restore the directory from a copy, or start from \
              scratch", layout::journal(*.segment))]
     Missing { segment: u32 },
@@ -29,11 +28,11 @@ pub enum JournalError {
     )]
     Corrupt {
         segment: u32,
-        /// Where, in bytes from its start.
+        /// The byte offset in the segment.
         at: u64,
         why: &'static str,
     },
-    /// A segment would become larger than can be written.
+    /// A segment would exceed the maximum size.
     #[error("{} has reached {bytes_max} bytes, the most that one run may write", layout::journal(*.segment))]
     Full { segment: u32, bytes_max: u64 },
     #[error("the job was resumed too often: no run numbers are left")]

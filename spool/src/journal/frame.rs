@@ -1,5 +1,5 @@
-//! The frame around a record: enough to recognise it wherever it lies, and to tell whether it may be missing.
-//! The scheduler's journal has the same frames around records of its own.
+//! The frame around a journal record: enough to recognise the record at any offset, and to decide whether an earlier
+//! one may be missing. The scheduler's journal uses the same frames for its own records.
 //!
 //! ```text
 //!  0  payload length  u32  in bytes
@@ -26,7 +26,7 @@ pub const PAYLOAD_BYTES_MAX: usize = 16 << 10;
 /// Frames begin at multiples of this.
 pub const ALIGN: usize = 8;
 
-/// What all frames of a segment share.
+/// The parameters that all frames of a segment share.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Shared {
     /// CRC of the segment's header.
@@ -34,15 +34,15 @@ pub struct Shared {
     pub epoch: u32,
 }
 
-/// A frame whose CRC agrees.
+/// A journal frame with a valid CRC.
 #[derive(Clone, Copy, Debug)]
 pub struct Frame<'a> {
     pub number: u16,
-    /// Its number in the journal.
+    /// The record's sequence number in the journal.
     pub seq: u64,
-    /// How much of the segment was durable when it was written, in bytes.
+    /// How many bytes of the segment were durable when the frame was written.
     pub durable_bytes: u64,
-    /// CRC of the record before it.
+    /// CRC of the previous record.
     pub crc_before: u32,
     pub crc: u32,
     pub payload: &'a [u8],
@@ -54,13 +54,13 @@ pub struct Frame<'a> {
 #[derive(Clone, Copy, Debug)]
 pub struct Place {
     pub seq: u64,
-    /// How much of its segment is durable, in bytes; a multiple of [`ALIGN`], below 32 GiB.
+    /// How many bytes of the segment are durable; a multiple of [`FRAME_ALIGN`], below 32 GiB.
     pub durable_bytes: u64,
-    /// CRC of the record before it; 0 for the first.
+    /// CRC of the previous record; 0 for the first.
     pub crc_before: u32,
 }
 
-/// Appends a record; gives back its CRC.
+/// Appends a framed record and returns its CRC.
 ///
 /// # Panics
 /// When the payload is longer than a reader accepts: no record about this machine's CPUs can be.
@@ -76,7 +76,7 @@ pub(super) fn encode(
     put(out, shared, place, codec::number(record), PAYLOAD_BYTES_MAX, |w| codec::encode(record, w))
 }
 
-/// Appends a frame around what `write` appends; gives back its CRC.
+/// Appends a frame around the payload that `write` produces, and returns its CRC.
 pub fn put(
     out: &mut Vec<u8>,
     shared: Shared,
@@ -110,7 +110,7 @@ pub fn put(
     crc
 }
 
-/// The frame at the start of `bytes`, if there is one whose CRC agrees.
+/// Parses the frame at the start of `bytes`; `None` unless its CRC is valid.
 pub(super) fn parse(shared: Shared, bytes: &[u8]) -> Option<Frame<'_>> {
     parse_within(shared, PAYLOAD_BYTES_MAX, bytes)
 }
@@ -142,8 +142,8 @@ pub fn parse_within(shared: Shared, payload_bytes_max: usize, bytes: &[u8]) -> O
     Some(Frame { number, seq, durable_bytes, crc_before, crc, payload, len_bytes })
 }
 
-/// The valid frames with a number above `seq` at any possible place from `at` on. If one after a bad record
-/// says that more than `at` bytes were durable, the bad record had been acknowledged.
+/// Scans every aligned offset from `at` on for valid frames with a sequence number above `seq`. If such a frame after a
+/// bad record reports more than `at` durable bytes, the bad record had been acknowledged.
 pub fn behind(
     shared: Shared,
     payload_bytes_max: usize,

@@ -1,5 +1,5 @@
 //! The journal: the decisions of a job, one record each, in one segment per epoch. A record counts once
-//! [`Writer::sync`] has returned; [`read_all`] then returns it byte for byte, or an error.
+//! [`JournalWriter::sync`] has returned; [`read_all`] then returns it byte for byte, or an error.
 
 mod codec;
 mod error;
@@ -19,7 +19,7 @@ pub use segment::{Before, SEGMENT_BYTES_MAX, SEGMENT_HEADER_BYTES};
 pub use tailer::Tailer;
 pub use writer::{FIRST_CHUNK_BYTES, RESERVE_BYTES, Writer};
 
-/// A decision's type number and payload as in the journal, for storing it elsewhere.
+/// Encodes a record as its journal type number and payload, for storing it elsewhere.
 #[must_use]
 pub fn to_payload(record: &Record) -> (u16, Vec<u8>) {
     let mut bytes = Bytes::new();
@@ -27,7 +27,7 @@ pub fn to_payload(record: &Record) -> (u16, Vec<u8>) {
     (codec::number(record), bytes.bytes)
 }
 
-/// A decision from its number and payload.
+/// Decodes a record from its type number and payload.
 pub fn from_payload(number: u16, payload: &[u8]) -> Result<Record, DecodeError> {
     codec::decode(number, payload)
 }

@@ -12,7 +12,7 @@ fn types_have_their_numbers_and_lengths() {
     let listed: Vec<_> = rows.iter().map(|row| (row[0].parse().unwrap(), row[1].as_str())).collect();
     assert_eq!(listed, TYPES);
     for record in records() {
-        // The CPUs' words come on top of what is always there.
+        // The CPU set's words are in addition to the fixed part.
         let record = match record {
             Record::Launched { subtask, attempt, rank, node, .. } => {
                 Record::Launched { subtask, attempt, rank, cpus: CpuSet::new(), node }

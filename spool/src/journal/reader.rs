@@ -1,10 +1,9 @@
-//! Reads a journal back: every acknowledged record in order, or an error. The only thing ever left out is the tail
-//! behind the last acknowledged record, which a crash may have torn.
+//! Reads a journal: every acknowledged record in order, or an error. Only the tail after the last acknowledged record,
+//! which a crash may have torn, is ever left out.
 //!
-//! How a torn tail is told from damage: each record says how much of its segment was durable when it was
-//! written. A bad record is damage if any good record after it says that it had been durable; else it was
-//! part of the last batch, which was never acknowledged and whose blocks may have reached the disk in any
-//! order.
+//! A torn tail differs from damage as follows. Each record stores how much of its segment was durable when it was
+//! written. A bad record is damage if any good record after it shows that it had been durable. Otherwise it belongs to
+//! the last batch, which was never acknowledged and whose blocks may have reached the disk in any order.
 
 use super::JournalError;
 use super::codec;
@@ -19,12 +18,12 @@ use std::fmt;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Tail {
     Clean,
-    /// It ends in bytes that were never acknowledged; they are ignored.
+    /// The journal ends in bytes that were never acknowledged; they are ignored.
     Torn {
         segment: u32,
-        /// Where they begin, in bytes.
+        /// The byte offset at which the torn tail starts.
         at: u64,
-        /// How many they are, up to the last that is not zero.
+        /// The length of the torn tail, up to its last nonzero byte.
         bytes: u64,
     },
 }
@@ -50,22 +49,22 @@ pub struct Replay {
     /// The newest epoch with a segment, even an empty one; 0 without any. The next run's is one higher.
     pub epoch: u32,
     pub tail: Tail,
-    /// Where it ends, for the next segment's header.
+    /// Where the journal ends, for the next segment's header.
     pub before: Before,
 }
 
-/// A segment, as far as it was read.
+/// Sizes of a segment, as far as it was read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SegmentFound {
     pub epoch: u32,
     pub file_bytes: u64,
-    /// How much of it counts; 0 when not even its header was acknowledged.
+    /// The length of the valid part; 0 if not even the header was acknowledged.
     pub valid_bytes: u64,
-    /// Records in it that count.
+    /// Number of valid records in the segment.
     pub records: usize,
 }
 
-/// What can be read of a journal, up to the first error.
+/// The readable part of a journal, up to the first error.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Found {
     pub replay: Replay,
@@ -85,7 +84,7 @@ pub fn read_all(dir: &Dir, job: JobUuid) -> Result<Replay, JournalError> {
     found.error.map_or(Ok(found.replay), Err)
 }
 
-/// As [`read_all`], but gives what comes before the first error as well.
+/// Like [`read_all`], but also returns the records before the first error.
 #[must_use]
 pub fn read_found(dir: &Dir, job: JobUuid) -> Found {
     let replay = Replay { records: Vec::new(), epoch: 0, tail: Tail::Clean, before: Before::default() };
@@ -101,12 +100,12 @@ struct JournalReader<'a> {
     segments: Vec<SegmentFound>,
 }
 
-/// Where a segment must end, as a later segment says.
+/// Where a segment must end, according to a later segment's header.
 #[derive(Clone, Copy)]
 struct End {
     seq: u64,
     crc: u32,
-    /// Its length, if the very next segment says it.
+    /// The segment's length, known only from the directly following segment.
     bytes: Option<u64>,
 }
 
@@ -164,7 +163,7 @@ impl JournalReader<'_> {
         }
     }
 
-    /// A segment without a header: fine if it was never acknowledged.
+    /// Handles a segment without a valid header, which is fine if it was never acknowledged.
     fn headless(&mut self, epoch: u32, error: HeaderError, end: Option<End>) -> Result<(), JournalError> {
         let before = self.replay.before;
         let damaged = JournalError::Header { segment: epoch, error };
@@ -242,7 +241,7 @@ impl JournalReader<'_> {
     }
 }
 
-/// Whether a good record behind `at` says that the bytes at `at` had been durable.
+/// Whether a good record after `at` shows that the bytes at `at` had been durable.
 fn acknowledged_behind(shared: Shared, file: &[u8], at: usize, seq: u64) -> bool {
     frame::behind(shared, PAYLOAD_BYTES_MAX, file, at, seq).any(|(_, frame)| frame.durable_bytes > at as u64)
 }
@@ -252,7 +251,7 @@ fn torn(segment: u32, file: &[u8], at: usize) -> Tail {
     Tail::Torn { segment, at: at as u64, bytes: end.saturating_sub(at) as u64 }
 }
 
-/// The epochs that have a segment, rising.
+/// The epochs that have a segment, in ascending order.
 fn segments_in(dir: &Dir) -> Result<Vec<u32>, FileError> {
     let mut epochs: Vec<_> =
         dir.list()?.iter().filter_map(|entry| layout::parse_journal(&entry.name)).collect();

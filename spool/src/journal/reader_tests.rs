@@ -1,4 +1,4 @@
-//! The reader: segments one after another, and what it refuses.
+//! Tests of the journal reader: consecutive segments, torn tails, and damage.
 
 use super::super::samples::records;
 use super::super::writer::Writer;
@@ -13,7 +13,7 @@ fn granted(seq: u64) -> (u64, Record) {
     (seq, Record::Granted { subtask: SubtaskId(seq as u32), attempt: Attempt(1) })
 }
 
-/// Writes `count` records as one batch each in a new segment, going on from what is there.
+/// Continues the journal with a new segment of `count` records, one batch each.
 fn epoch(dir: &Dir, count: u64) -> Writer {
     let replay = read_all(dir, JOB).unwrap();
     let mut writer = Writer::create(dir, JOB, replay.epoch + 1, replay.before).unwrap();
@@ -125,7 +125,7 @@ fn an_earlier_segment_must_reach_where_the_next_one_says() {
         epoch(&dir, 1);
         (tmp, dir)
     };
-    // Its last record, which alone would pass for a torn tail.
+    // Damage its last record, which on its own would look like a torn tail.
     let (tmp, dir) = set_up();
     patch(tmp.path(), 1, 88 + 80 + 33, b"x");
     assert!(matches!(read_all(&dir, JOB), Err(JournalError::Corrupt { segment: 1, at: 168, .. })));
@@ -141,7 +141,7 @@ fn an_earlier_segment_must_reach_where_the_next_one_says() {
     let (tmp, dir) = set_up();
     std::fs::remove_file(tmp.path().join("journal.000001")).unwrap();
     assert_eq!(read_all(&dir, JOB), Err(JournalError::Missing { segment: 1 }));
-    // Put back from an older copy, which ends earlier.
+    // The segment is restored from an older copy, which ends earlier.
     let (tmp, dir) = set_up();
     let other = tempfile::tempdir().unwrap();
     epoch(&Dir::open(other.path()).unwrap(), 1);

@@ -13,10 +13,10 @@ pub const SEGMENT_BYTES_MAX: u64 = 2 << 30;
 
 const BEFORE_BYTES: usize = 24;
 
-/// Where a segment ends, as the next one's header names it.
+/// Where a journal segment ends, as stored in the next segment's header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Before {
-    /// Its valid length, in bytes; 0 when nothing in it counts, or when there is none.
+    /// The segment's valid length in bytes; 0 if nothing in it is valid, or there is no segment.
     pub bytes: u64,
     /// Sequence number of the last record up to there; 0 when there is none.
     pub seq: u64,
@@ -24,8 +24,8 @@ pub struct Before {
     pub crc: u32,
 }
 
-/// The header of this epoch's segment. All of it is known before the file is read, so that records can be
-/// recognised even where the header is lost.
+/// Encodes the header of this epoch's segment. Every field is known without reading the file, so records can be
+/// recognised even if the header is lost.
 pub(super) fn encode(job: JobUuid, epoch: u32, before: Before) -> Vec<u8> {
     let mut more = Writer { bytes: Vec::with_capacity(BEFORE_BYTES) };
     more.u64(before.bytes);

@@ -1,6 +1,6 @@
-//! Reads a journal while it is written. It takes no lock, and keeps the newest segment open, so the last records
-//! are read also after the job's directory is removed; but not on NFS or FUSE, where an open file would prevent that
-//! removal. It may give records that are not on disk yet.
+//! Follows a journal while it is being written, without a lock. The newest segment stays open, so its last records can
+//! be read even after the job's directory is removed; except on NFS and FUSE, where an open file would prevent that
+//! removal. May return records that are not durable yet.
 
 use super::frame::{self, FRAME_BYTES, PAYLOAD_BYTES_MAX, Shared};
 use super::segment::{self, Before, SEGMENT_HEADER_BYTES};
@@ -25,7 +25,7 @@ pub struct Tailer {
 }
 
 impl Tailer {
-    /// Gives the records so far, with their numbers, and a reader of later ones.
+    /// Returns a tailer for later records, and the records so far with their sequence numbers.
     ///
     /// # Errors
     /// As [`read_all`].
@@ -76,7 +76,7 @@ impl Tailer {
         }
     }
 
-    /// Whether the journal must be opened again: another run has begun.
+    /// Whether the journal must be reopened because another run has started.
     #[must_use]
     pub fn is_outdated(&self) -> bool {
         let exists = |epoch| self.dir.kind(layout::journal(epoch)).is_ok_and(|kind| kind.is_some());

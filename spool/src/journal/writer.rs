@@ -1,4 +1,4 @@
-//! Writes one segment. Records count once [`Writer::sync`] has returned; after an error nothing more is
+//! Writes one journal segment. Records count once [`JournalWriter::sync`] has returned; after an error nothing more is
 //! accepted, because the state on disk is unknown.
 
 use super::JournalError;
@@ -30,7 +30,7 @@ pub struct Writer {
     shared: Shared,
     /// Records that are not written yet; at first also the header.
     buffer: Vec<u8>,
-    /// The file offset of the buffer; all before it is durable.
+    /// The file offset of the buffer; everything before it is durable.
     durable_bytes: u64,
     allocated_bytes: u64,
     /// The newest record that was appended.
@@ -42,8 +42,8 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Makes the segment of `epoch` in the job's directory. The caller must make its name durable by
-    /// [`Dir::sync`] before the first record is acknowledged; the first [`Writer::sync`] writes the header.
+    /// Creates the segment of `epoch` in the job's directory. The caller must make its name durable with
+    /// [`OpenDir::sync`] before the first record is acknowledged; the first [`JournalWriter::sync`] writes the header.
     ///
     /// # Errors
     /// When the file exists already, or cannot be created.
@@ -88,13 +88,13 @@ impl Writer {
         self.full.as_ref()
     }
 
-    /// Buffers records, in order; they are in memory only until [`Writer::sync`].
+    /// Buffers records, in order; they are in memory only until [`JournalWriter::sync`].
     ///
     /// # Errors
     /// The first error of this writer, once there was one; [`JournalError::Full`] beyond [`SEGMENT_BYTES_MAX`].
     ///
     /// # Panics
-    /// When a number is not the one after the last: a decision was lost on its way here.
+    /// When a sequence number does not follow the last one, which means that a record was lost.
     pub fn append(&mut self, records: &[(u64, Record)]) -> Result<(), JournalError> {
         self.check()?;
         for (seq, record) in records {
@@ -111,11 +111,11 @@ impl Writer {
         Ok(())
     }
 
-    /// Makes all that was appended durable, by one write and one fdatasync; gives back the newest durable number.
+    /// Makes all appended records durable with one write and one fdatasync. Returns the newest durable sequence number.
     ///
     /// # Errors
-    /// Any; from then on every call gives the same error. A failed sync is never tried again: the kernel may have
-    /// dropped what it could not write and report success the second time.
+    /// After any error, every call returns that same error. A failed sync is never retried: Linux may have dropped the
+    /// unwritten data and report success the second time.
     pub fn sync(&mut self) -> Result<u64, JournalError> {
         self.check()?;
         if !self.buffer.is_empty() {
@@ -130,7 +130,7 @@ impl Writer {
             let wanted = self.allocated_bytes.clamp(FIRST_CHUNK_BYTES, CHUNK_BYTES_MAX);
             let needed = (end + RESERVE_BYTES - self.allocated_bytes).next_multiple_of(FIRST_CHUNK_BYTES);
             match self.reserve(wanted.max(needed)) {
-                // This batch still fits into the reserved space; `full` tells the caller in time.
+                // This batch still fits into the reserved space; `disk_full_error` warns the caller in time.
                 Err(error) if out_of_space(&error) && end <= self.allocated_bytes => self.full = Some(error),
                 other => other?,
             }

@@ -1,4 +1,4 @@
-//! The writer: golden bytes, what it calls, and every call failing in turn.
+//! Tests of the journal writer: golden bytes, its system calls, and every call failing in turn.
 
 use super::super::reader::{Tail, read_all};
 use super::super::samples::records;
@@ -95,7 +95,8 @@ fn a_full_disk_is_told_while_the_ends_can_still_be_written() {
     assert_eq!(read_all(&dir, JOB).unwrap().records.len() as u64, seq - 1);
 }
 
-/// Acknowledges batches of all record types until an error; gives back what was acknowledged and what was tried.
+/// Writes batches of all record types until an error. Returns the last acknowledged and last attempted sequence
+/// numbers, and the error.
 fn run(dir: &Dir) -> (u64, u64, Option<JournalError>) {
     let mut writer = match Writer::create(dir, JOB, 1, Before::default()) {
         Ok(writer) => writer,

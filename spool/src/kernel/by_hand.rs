@@ -1,5 +1,5 @@
-//! The spool of a kernel that is run by hand, without dcrun: `ckpt/` and `result/` as in a job's, and the file `by-hand`,
-//! which keeps the uuid that its files carry and is locked by the one kernel that may use it.
+//! The spool of a standalone kernel, one run without dcrun. Has `ckpt/` and `result/` like a job's spool, and the file
+//! `by-hand`, which stores the uuid that its files carry and is locked by the one kernel that may use it.
 //!
 //! `by-hand` is one line: `dc-by-hand 1 UUID CRC`, where CRC is the CRC-32C of what is before it, in hexadecimal.
 
@@ -17,14 +17,14 @@ const BY_HAND: &str = "by-hand";
 const PREFIX: &str = "dc-by-hand 1 ";
 const BYTES_MAX: u64 = 256;
 
-/// Why a kernel cannot use a spool by hand.
+/// Why a standalone kernel cannot use a spool.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum ByHandError {
     #[error("{} is the spool of a job of dcrun: run the kernel under dcrun, or set DC_SPOOL to another directory", shown(.0))]
     Job(PathBuf),
     #[error("another kernel uses {}: set DC_SPOOL to another directory", shown(.0))]
     Busy(PathBuf),
-    /// Its `by-hand` file is damaged or of a newer version.
+    /// The `by-hand` file is damaged or of a newer version.
     #[error("{} is damaged, or a newer dc wrote it: remove the directory, or set DC_SPOOL to another", shown(.0))]
     Damaged(PathBuf),
     /// All attempt numbers are used up.
@@ -35,7 +35,7 @@ pub enum ByHandError {
     Lost,
 }
 
-/// The spool of a kernel run by hand, locked for this process until it is dropped.
+/// The spool of a standalone kernel, locked for this process until dropped.
 #[derive(Debug)]
 pub struct Claim {
     spool: Dir,
@@ -91,10 +91,10 @@ pub(super) fn make(disk: Arc<dyn Disk>, path: &Path) -> Result<Claim, super::Ker
     claim(spool)
 }
 
-/// The uuid in the files of a spool by hand; `None` where there is no such spool. Takes no lock.
+/// The uuid in the files of a standalone spool; `None` if the directory is not one. Takes no lock.
 ///
 /// # Errors
-/// When its file cannot be read, or is damaged.
+/// When the `by-hand` file is unreadable or damaged.
 pub fn by_hand_job(spool: &Dir) -> Result<Option<JobUuid>, super::KernelError> {
     if spool.kind(BY_HAND)?.is_none() {
         return Ok(None);

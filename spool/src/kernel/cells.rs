@@ -1,5 +1,5 @@
-//! A block's cells as a kernel needs them: their places in the user's data, and the halo around them. Results come
-//! back without the halo, or with a description.
+//! A block's cells as a kernel needs them: their indices in the user's data, and the halo around them. Also writes
+//! results, stripping the halo or checking their description.
 
 use super::{Kernel, KernelError, size_limit};
 use crate::result::{Description, Dtype, Head, Layout};
@@ -8,8 +8,8 @@ use dc_model::domain::{Halo, HaloBlock};
 use std::io::Read;
 
 impl Kernel {
-    /// The place of each effective cell of the block in the user's data, from 0: row by row in a grid, its number in a
-    /// mesh.
+    /// The 0-based index in the user's data of each effective cell of the block: row-major in a grid, the cell number
+    /// in a mesh.
     pub fn indices(&mut self) -> Result<impl Iterator<Item = u64>, KernelError> {
         let (domain, block) = self.domain()?;
         let row = move |y| domain.row_runs(y, block.x0..block.x1).flatten().map(move |x| domain.index(x, y));
@@ -42,7 +42,7 @@ impl Kernel {
         Some((block, self.env.halo?.around(block, nx, ny)))
     }
 
-    /// The values of the block, if `data` has those of its halo too.
+    /// Strips the halo from `data`; `None` if `data` has no halo.
     pub(super) fn without_halo(&self, head: Head, data: &[u8]) -> Option<Vec<u8>> {
         let fits =
             |(_, wide): &(Block, HaloBlock)| head.layout == Layout::Block && head.cells() == wide.area();
@@ -56,7 +56,7 @@ impl Kernel {
         )
     }
 
-    /// Hands over the result, values in the machine's memory as bytes; durable on return.
+    /// Writes the subtask's result, given as the bytes of the values in memory. The file is durable on return.
     ///
     /// # Errors
     /// When the counts do not fit, the spool cannot be used, or a step of writing fails.
@@ -81,7 +81,7 @@ impl Kernel {
         self.write_result((dtype, layout, values_per_cell), &mut data, "memory", |_, _| Ok(()))
     }
 
-    /// Hands over all of `input` as the result; `named` describes it in messages.
+    /// Writes all of `input` as the result; `named` describes it in messages.
     pub fn result_stream(
         &mut self,
         dtype: Dtype,

@@ -8,9 +8,8 @@ use dc_model::domain::{Domain, Meaning, Selection};
 use std::path::Path;
 
 impl Kernel {
-    /// For a kernel run by hand: takes this mask as the domain, with the whole grid as the block. Under dcrun
-    /// it does nothing, because the job defines the domain. The path may be followed by a selection, as for dcrun's
-    /// `--domain`.
+    /// For a standalone kernel: uses this mask as the domain, with the whole grid as the block. Under dcrun it does
+    /// nothing, because the job defines the domain. The path may be followed by a selection, as for dcrun's `--domain`.
     pub fn use_domain(&mut self, path: &Path) -> Result<(), KernelError> {
         if self.env.job.is_none() {
             let why = |why| KernelError::Domain { path: path.to_owned(), why };
@@ -25,7 +24,7 @@ impl Kernel {
     /// The whole domain, and this subtask's block of it.
     ///
     /// # Errors
-    /// When there is none, or its file is not a mask of the job's grid.
+    /// When there is no domain, or its file is not a mask of the job's grid.
     pub fn domain(&mut self) -> Result<(&Domain, Block), KernelError> {
         let path = self.env.domain.clone().ok_or(KernelError::NoDomain)?;
         if self.domain.is_none() {
@@ -46,7 +45,7 @@ impl Kernel {
         Ok((domain, block))
     }
 
-    /// Loads the domain, if there is one, for a value that the environment does not give.
+    /// Loads the domain, if there is one, to supply a value that the environment lacks.
     fn known_domain(&mut self) -> Result<Option<&Domain>, KernelError> {
         if self.env.domain.is_none() {
             return Ok(None);
@@ -65,13 +64,13 @@ impl Kernel {
         }
     }
 
-    /// This subtask's block; `None` without a domain, and by hand before the mask was read.
+    /// This subtask's block; `None` without a domain, and for a standalone kernel before the mask was read.
     #[must_use]
     pub fn block(&self) -> Option<Block> {
         self.env.block.or_else(|| self.domain.as_ref().map(Domain::block))
     }
 
-    /// This subtask's block; by hand the mask is read for it. `None` without a domain.
+    /// This subtask's block; a standalone kernel reads the mask for it. `None` without a domain.
     ///
     /// # Errors
     /// When the mask file is needed, and cannot be read.
@@ -93,7 +92,7 @@ impl Kernel {
         }
     }
 
-    /// Effective cells of the block.
+    /// Counts the effective cells of the block.
     pub fn effective(&mut self) -> Result<u64, KernelError> {
         let (domain, block) = self.domain()?;
         Ok(domain.effective_in(block))

@@ -8,34 +8,34 @@ use std::path::PathBuf;
 use std::time::Duration;
 use thiserror::Error;
 
-/// Where a kernel that is run by hand keeps its files when `DC_SPOOL` does not say.
+/// The spool of a standalone kernel when `DC_SPOOL` is not set.
 pub const SPOOL_BY_HAND: &str = "./dc-spool";
 
-/// A variable that cannot be used.
+/// An environment variable of the kernel that cannot be used.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum EnvError {
-    /// Its value is invalid.
+    /// The variable's value is invalid.
     #[error("{name}={value:?}: not {expected}")]
     Malformed {
         name: &'static str,
-        /// Its value, shown escaped.
+        /// The value, escaped for display.
         value: String,
         expected: &'static str,
     },
-    /// It is missing, though other variables of a job are set.
+    /// The variable is missing, though other variables of a job are set.
     #[error(
         "{0} is not set though DC_JOB_UUID is: pass dc's variables on to the kernel all together, or none"
     )]
     Missing(&'static str),
 }
 
-/// The variables, checked one by one.
+/// The kernel's `DC_` environment variables, parsed and validated.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Environment {
-    /// The job; `None` for a kernel run by hand.
+    /// The job; `None` for a standalone kernel.
     pub job: Option<JobUuid>,
     pub spool: PathBuf,
-    /// The subtask; 0 by default for a kernel run by hand.
+    /// The subtask; 0 by default for a standalone kernel.
     pub subtask: SubtaskId,
     /// The attempt; always set if there is a job.
     pub attempt: Option<Attempt>,
@@ -48,9 +48,9 @@ pub struct Environment {
     pub domain: Option<PathBuf>,
     /// How the domain's values are interpreted.
     pub domain_meaning: Meaning,
-    /// What of its file is the domain.
+    /// Which part of the domain file is the domain.
     pub domain_selection: Selection,
-    /// Results are merged into a grid.
+    /// Whether results are merged into a grid.
     pub merges_grid: bool,
     /// The list of this rank's subtasks, if it has several.
     pub subtask_file: Option<PathBuf>,

@@ -13,10 +13,10 @@ use thiserror::Error;
 /// An error of the kernel's interface to dc.
 #[derive(Clone, PartialEq, Debug, Error)]
 pub enum KernelError {
-    /// A variable of the environment.
+    /// An environment variable is malformed or missing.
     #[error("{0}")]
     Env(#[from] EnvError),
-    /// The spool of a kernel that is run by hand.
+    /// The spool of a standalone kernel cannot be used.
     #[error("{0}")]
     ByHand(#[from] ByHandError),
     #[error("the variables of the result cannot be used: {0}")]
@@ -31,13 +31,13 @@ pub enum KernelError {
     #[error("{newest}{}; not starting from the beginning instead", .older.as_ref().map(|older| format!("; {older}")).unwrap_or_default())]
     Restart {
         newest: Box<RecordError>,
-        /// Why the one before it cannot be used.
+        /// Why the older checkpoint cannot be used.
         older: Option<Box<RecordError>>,
     },
-    /// A kernel run by hand has checkpoints, but none can be used.
+    /// A standalone kernel has checkpoints, but none can be used.
     #[error("no checkpoint can be used: {first}; remove {} to start from the beginning", shown(.dir))]
     NoneValid {
-        /// Why the newest one cannot be used.
+        /// Why the newest checkpoint cannot be used.
         first: String,
         dir: PathBuf,
     },
@@ -88,7 +88,7 @@ pub enum KernelError {
     #[error("{} holds {regions} regions of a program's memory, not a file that `dcspool save` wrote", shown(.path))]
     NotAStream {
         path: PathBuf,
-        /// How many regions it has.
+        /// Number of regions in the checkpoint.
         regions: usize,
     },
 }
@@ -98,17 +98,17 @@ pub enum KernelError {
 pub enum DomainWhy {
     #[error("cannot be read: {0}")]
     Read(String),
-    /// It is not a mask.
+    /// The file is not a mask.
     #[error("is not a mask: {0}")]
     Format(#[from] DomainError),
-    /// Not of the job's grid.
+    /// The mask's size differs from the job's grid.
     #[error("has {nx} columns and {ny} rows, not the job's: it was changed, perhaps")]
     Grid { nx: u32, ny: u32 },
     #[error("does not cover the block {0}: it was changed, perhaps")]
     Block(Block),
 }
 
-/// A shape in numpy's words.
+/// Formats a shape as numpy does.
 fn shape(lengths: &[u64]) -> String {
     format!("({})", lengths.iter().map(u64::to_string).collect::<Vec<_>>().join(", "))
 }

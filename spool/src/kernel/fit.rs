@@ -1,4 +1,4 @@
-//! Checks that a result fits its block when it is handed over, not only when all results are merged.
+//! Checks that a result fits its block when the kernel writes it, not only when all results are merged.
 
 use super::{Kernel, KernelError};
 use crate::result::{Dtype, Head, Layout};
@@ -72,7 +72,7 @@ fn longer(shape: &[u64]) -> Vec<u64> {
     shape.iter().copied().filter(|length| *length != 1).collect()
 }
 
-/// How to correct an array `a` of this shape, in numpy's terms.
+/// Advice on how to correct an array `a` of this shape, in numpy's terms.
 fn advice(shape: &[u64], values: u64, block: Block, grid: Option<(u32, u32)>) -> String {
     let (rows, columns) = (u64::from(block.height()), u64::from(block.width()));
     let found = longer(shape);

@@ -1,4 +1,4 @@
-//! Results against their block, in a job that merges into a grid and in one that does not.
+//! Tests of result shapes against the block, with and without a merge into a grid.
 
 use super::*;
 use crate::kernel::{Environment, Kernel};
@@ -7,7 +7,7 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Of a grid of 5 columns and 4 rows the columns 1 to 4 and the rows 0 to 2; 7 of these 8 cells are effective.
+/// A grid of 5 columns and 4 rows. The block has columns 1 to 4 and rows 0 and 1; 7 of its 8 cells are effective.
 const MASK: &str = "P1\n5 4\n0 1 1 0 1\n1 1 1 1 1\n0 0 1 0 0\n1 1 1 1 1\n";
 
 fn kernel(dir: &Path, more: &[(&'static str, &str)]) -> Kernel {

@@ -7,7 +7,7 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 
-/// One line of the list.
+/// One line of `DC_SUBTASK_FILE`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Listed {
     subtask: SubtaskId,
@@ -28,8 +28,8 @@ pub(super) struct List {
 }
 
 impl List {
-    /// Notes the progress of the selected subtask; returns a subtask and its progress for the rank's only
-    /// slot. Every subtask gets its turn there, also if a kernel reports all of them after each step.
+    /// Records the progress of the selected subtask, and returns the subtask and progress to show in the rank's only
+    /// slot. The subtasks take turns there, even if a kernel reports all of them after each step.
     pub fn report(&mut self, cells: u64) -> (SubtaskId, u64) {
         self.subtasks[self.selected].done = cells;
         let count = self.subtasks.len();
@@ -53,10 +53,10 @@ impl Kernel {
         Ok(u32::try_from(count).unwrap_or(u32::MAX))
     }
 
-    /// Makes the calls that follow mean this subtask of the rank's, counted from 0 in the order of the list.
+    /// Selects the subtask that later calls refer to, by its 0-based index in the rank's list.
     ///
     /// # Errors
-    /// When there is no such subtask, or the list cannot be read; the selection stays as it is then.
+    /// When there is no such subtask, or the list cannot be read; the selection is then unchanged.
     pub fn select(&mut self, index: u32) -> Result<(), KernelError> {
         let count = self.subtasks()?;
         if index >= count {
@@ -76,8 +76,8 @@ impl Kernel {
         Ok(())
     }
 
-    /// Whether results must fit the block of the merged grid. A kernel that has a list of subtasks and selects
-    /// none may hand over the result of any of them.
+    /// Whether results must fit the block of the merged grid. A kernel that has a list of subtasks and selects none may
+    /// write the result of any of them.
     pub(super) fn fits_grid(&self) -> bool {
         self.env.merges_grid && (self.env.subtask_file.is_none() || self.list.is_some())
     }
@@ -96,7 +96,7 @@ fn read(env: &Environment) -> Result<Vec<Listed>, KernelError> {
     parsed.map_err(|line| refused(path, format!("is damaged in line {line}")))
 }
 
-/// Number, cells, block or `-`, checkpoint or `-`, with tabs between; arguments may follow.
+/// Parses the tab-separated number, cells, block or `-`, and checkpoint or `-`; arguments may follow.
 fn parse(line: &[u8]) -> Option<Listed> {
     let mut fields = line.split(|byte| *byte == b'\t');
     let mut text = || std::str::from_utf8(fields.next()?).ok();

@@ -103,7 +103,7 @@ fn progress_of_all_is_shown_in_turn() {
             kernel.select(index).unwrap();
             kernel.progress(step + 10 * u64::from(index));
         }
-        // A look after each step sees a different subtask.
+        // A read after each step sees a different subtask.
         let heard = slots.read(Rank(0)).unwrap();
         shown.insert(heard.subtask.0, heard.cells);
     }

@@ -33,7 +33,7 @@ use store::Store;
 /// The only region of a shell kernel's checkpoint.
 pub const STREAM_REGION: u32 = 0;
 
-/// A kernel's one connection to dc: its environment, its progress slot, its part of the spool.
+/// A kernel's handle to dc: its environment, its progress slot, and its part of the spool.
 #[derive(Debug)]
 pub struct Kernel {
     env: Environment,
@@ -53,12 +53,13 @@ impl Kernel {
     /// Reads the process's environment.
     ///
     /// # Errors
-    /// When a variable is malformed, or one is missing beside the others.
+    /// When a variable is malformed, or some of a job's variables are set and others missing.
     pub fn from_env() -> Result<Self, KernelError> {
         Ok(Self::new(Environment::read(std::env::var_os)?, Arc::new(Linux)))
     }
 
-    /// The same without the progress slot, whose use tells dc that the rank expects restarts.
+    /// Like [`Self::from_env`], but without opening the progress slot, whose use signals to dc that the rank expects
+    /// restarts.
     ///
     /// # Errors
     /// As [`Self::from_env`].
@@ -102,10 +103,10 @@ impl Kernel {
         self.pace.due(self.began.elapsed()) || self.slot.as_ref().is_some_and(Slot::checkpoint_wanted)
     }
 
-    /// Writes a checkpoint; durable on return. On an error nothing of it is left.
+    /// Writes a checkpoint, which is durable on return. On an error no file is left.
     ///
     /// # Errors
-    /// When an id comes twice, the spool cannot be used, or a step of writing fails.
+    /// When a region id occurs twice, the spool cannot be used, or a step of writing fails.
     pub fn checkpoint(&mut self, step: Step, regions: &[Region<'_>]) -> Result<(), KernelError> {
         self.timed(step, |store, subtask, at| store.checkpoints.write(subtask, at, regions))
     }
@@ -130,7 +131,7 @@ impl Kernel {
         step: Step,
         write: impl FnOnce(&Store, SubtaskId, Restart) -> Result<T, CheckpointError>,
     ) -> Result<T, KernelError> {
-        // A failed try answers a request too.
+        // A failed write also answers a checkpoint request.
         self.slot.iter().for_each(Slot::answer);
         let subtask = self.env.subtask;
         let begins = self.began.elapsed();
@@ -164,13 +165,13 @@ impl Kernel {
         self.env.subtask
     }
 
-    /// The lane that this kernel runs in.
+    /// The rank that this kernel runs as.
     #[must_use]
     pub fn rank(&self) -> Rank {
         self.env.rank
     }
 
-    /// This attempt. By hand it is the one after the newest that has any file in the spool.
+    /// This attempt. For a standalone kernel, the attempt after the newest that has any file in the spool.
     pub fn attempt(&mut self) -> Result<Attempt, KernelError> {
         match self.env.attempt {
             Some(attempt) => Ok(attempt),

@@ -1,8 +1,8 @@
 //! The kernel's side of `dc_next`, and its messages with the starter.
 //!
-//! The kernel connects to a `SOCK_SEQPACKET` socket of its starter and sends [`Done`] after each subtask. The answer
-//! has the variables that change ([`changes`]) and the descriptors of the new standard output and error. The end of the
-//! connection means that there is no further subtask.
+//! The kernel connects to a `SOCK_SEQPACKET` socket of its starter and sends [`SubtaskDoneMessage`] after each subtask.
+//! The answer has the variables that change ([`encode_env_changes`]) and the descriptors of the new standard output and
+//! error. The end of the connection means that there is no further subtask.
 
 use super::{Environment, Kernel, KernelError, Pace};
 use dc_model::JobUuid;
@@ -21,7 +21,7 @@ pub fn socket_name(job: JobUuid, progress: &Path) -> Vec<u8> {
     [format!("dc-next-{job}").as_bytes(), progress.as_os_str().as_bytes()].concat()
 }
 
-/// A subtask is finished. The numbers are those of the process and its waited-for children since its start.
+/// Reports a finished subtask. The usage covers the process and its waited-for children since it started.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Done {
     pub cpu_us: u64,
@@ -53,7 +53,7 @@ fn split(entry: &[u8]) -> Change<'_> {
     }
 }
 
-/// The answer that turns the variables `old` into `new`: `NAME` or `NAME=value`, each ended by a zero byte.
+/// Encodes the changes that turn the variables `old` into `new`: `NAME` or `NAME=value`, each ended by a zero byte.
 #[must_use]
 pub fn changes(old: &[CString], new: &[CString]) -> Vec<u8> {
     let (was, is): (BTreeSet<_>, BTreeSet<_>) =
@@ -63,7 +63,7 @@ pub fn changes(old: &[CString], new: &[CString]) -> Vec<u8> {
     removed.chain(set).flat_map(|entry| entry.iter().copied().chain([0])).collect()
 }
 
-/// Reads an answer.
+/// Decodes the variable changes in the starter's answer.
 pub fn read_changes(answer: &[u8]) -> impl Iterator<Item = Change<'_>> {
     answer.split(|byte| *byte == 0).map(split).filter(|(name, _)| !name.is_empty())
 }
@@ -71,7 +71,7 @@ pub fn read_changes(answer: &[u8]) -> impl Iterator<Item = Change<'_>> {
 /// Where the subtask after the current one comes from.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Next {
-    /// It is selected from the rank's list, and changes these variables.
+    /// The next subtask was selected from the rank's list; holds the encoded variable changes.
     Listed(Vec<u8>),
     /// The starter at this socket may have one.
     Starter(Vec<u8>),
@@ -79,7 +79,7 @@ pub enum Next {
 }
 
 impl Kernel {
-    /// Moves on from the subtask that was the `taken`th of this process, counted from 1.
+    /// Moves on from the process's `taken`th subtask, counted from 1.
     ///
     /// # Errors
     /// When the rank's list of subtasks cannot be read.
@@ -103,7 +103,7 @@ impl Kernel {
         Ok(Next::Listed(answer))
     }
 
-    /// Becomes the kernel of another attempt of the same job. The domain stays loaded, and the spool open.
+    /// Switches to another attempt of the same job. The domain stays loaded, and the spool open.
     pub fn take_over(&mut self, env: Environment) {
         self.slot = super::open_slot(&env);
         if let (Some(store), Some(attempt)) = (&mut self.store, env.attempt) {

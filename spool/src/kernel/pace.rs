@@ -1,15 +1,15 @@
-//! When a checkpoint is due: after a fixed interval, or so seldom that checkpoints cost about 5 % of the time,
-//! or stay within a budget.
+//! Decides when a checkpoint is due: after a fixed interval, or rarely enough that checkpoints cost about 5 % of the
+//! run time or stay within a budget.
 
 use std::time::Duration;
 
 /// Without a fixed interval: the shortest time between two checkpoints.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 
-/// Without a fixed interval: that time is also at least this many times what the last checkpoint took.
+/// Without a fixed interval: the time between checkpoints is at least this many times the last checkpoint's duration.
 const COST_FACTOR: u32 = 20;
 
-/// The part of a budget that is planned with: the next checkpoint may take longer than the last.
+/// The fraction of the budget to plan with: the next checkpoint may take longer than the last.
 const BUDGET_PLANNED: f64 = 0.75;
 
 /// The longest interval that a budget causes, which limits the work lost in a failure.
@@ -22,13 +22,13 @@ pub struct Pace {
     /// When the last checkpoint ended, since the program's start.
     last: Duration,
     cost: Duration,
-    /// The time in all checkpoints, and the percentage of the program's time that it may be.
+    /// Total time spent in checkpoints, and the percentage of the run time that it may reach.
     spent: Duration,
     budget: Option<f64>,
 }
 
 impl Pace {
-    /// `fixed` is the interval the user chose; without one, `budget` counts.
+    /// `fixed` is the user's interval; without one, `budget` applies.
     #[must_use]
     pub fn new(fixed: Option<Duration>, budget: Option<f64>) -> Self {
         let [last, cost, spent] = [Duration::ZERO; 3];
@@ -53,8 +53,8 @@ impl Pace {
         self.budget.is_none_or(|budget| percent <= budget * BUDGET_PLANNED)
     }
 
-    /// Records a try from `began` to `now`, even a failed one: on a full disk the next step need not retry.
-    /// `continues`: it belongs to the one before, whose time counts too.
+    /// Records a checkpoint write from `started` to `now`, even a failed one: on a full disk the next step need not
+    /// retry. `continues`: the write belongs to the previous checkpoint, so their durations add up.
     pub fn tried(&mut self, began: Duration, now: Duration, continues: bool) {
         let before = if continues { self.cost } else { Duration::ZERO };
         self.cost = before + now.saturating_sub(began);

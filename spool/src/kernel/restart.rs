@@ -1,5 +1,5 @@
-//! Chooses the checkpoint that this attempt resumes from: under dcrun only the one that the starter chose, by
-//! hand the newest valid one of a run that has no result yet.
+//! Chooses the checkpoint that this attempt resumes from: under dcrun the one that the starter chose; for a standalone
+//! kernel the newest valid one of a run without a result.
 
 use super::{Kernel, KernelError, by_hand};
 use crate::checkpoint::Checkpoint;
@@ -11,7 +11,7 @@ impl Kernel {
     /// The verified checkpoint to resume from; `None`: start from the beginning.
     ///
     /// # Errors
-    /// When there is one, but neither it nor the one before it can be used.
+    /// When there is a checkpoint, but neither it nor the previous one can be used.
     pub fn restart_point(&mut self) -> Result<Option<Checkpoint>, KernelError> {
         let Some(job) = self.env.job else { return self.newest_by_hand() };
         let open = |path: &Path| Checkpoint::open_path(path, job, self.env.subtask);

@@ -1,4 +1,4 @@
-//! The kernel's part of the spool, opened when it is first needed: under dcrun the job's, by hand one of its own.
+//! The kernel's part of the spool, opened on first use: the job's spool under dcrun, otherwise a standalone one.
 
 use super::by_hand::{self, Claim};
 use super::{Kernel, KernelError};
@@ -14,12 +14,12 @@ pub(super) struct Store {
     pub checkpoints: Checkpoints,
     pub results: Results,
     pub attempt: Attempt,
-    /// The lock on a spool by hand, held as long as the program lives.
+    /// The lock on a standalone spool, held for the life of the program.
     _claim: Option<Claim>,
 }
 
 impl Kernel {
-    /// The store; by hand it is created if missing.
+    /// Returns the store, creating a standalone spool if there is none.
     pub(super) fn store(&mut self) -> Result<&Store, KernelError> {
         if self.store_if_there()?.is_none() {
             let claim = by_hand::make(Arc::clone(&self.disk), &self.env.spool)?;
@@ -31,7 +31,7 @@ impl Kernel {
         }
     }
 
-    /// The store; `None` by hand as long as nothing was written.
+    /// Returns the store; `None` for a standalone kernel that has written nothing yet.
     pub(super) fn store_if_there(&mut self) -> Result<Option<&Store>, KernelError> {
         if self.store.is_none() {
             self.store = match (self.env.job, self.env.attempt) {

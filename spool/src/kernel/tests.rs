@@ -1,4 +1,4 @@
-//! The kernel's side as a kernel meets it: under dcrun by variables, by hand with a spool of its own.
+//! Tests of the kernel API: under dcrun through environment variables, and standalone with its own spool.
 
 use super::*;
 use crate::checkpoint::Checkpoints;
@@ -47,7 +47,7 @@ fn save(kernel: &mut Kernel, step: Step) {
     kernel.checkpoint(step, &[Region { id: 1, data: &[step as u8; 4] }]).unwrap();
 }
 
-/// The step restored, having seen that the data are that step's.
+/// Restores, asserts that the data matches the step, and returns the step.
 fn restored(kernel: &mut Kernel) -> Result<Option<Step>, KernelError> {
     let mut data = [0; 4];
     let step = kernel.restore(&mut [RegionMut { id: 1, data: &mut data }])?;

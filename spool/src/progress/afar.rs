@@ -9,7 +9,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt;
 
-/// A progress file that is read from time to time.
+/// Reads a progress file without mapping it.
 #[derive(Debug)]
 pub struct Afar(File);
 
@@ -17,7 +17,7 @@ impl Afar {
     /// Wraps a descriptor received from another process.
     ///
     /// # Errors
-    /// When it is no sealed memory file: reading another kind could block for ever.
+    /// When the descriptor is not a sealed memory file: reading another kind could block forever.
     pub fn new(fd: OwnedFd) -> io::Result<Self> {
         let seals = SealFlag::from_bits_retain(fcntl(&fd, FcntlArg::F_GET_SEALS)?);
         if !seals.contains(SealFlag::F_SEAL_SHRINK) {
@@ -26,7 +26,7 @@ impl Afar {
         Ok(Self(File::from(fd)))
     }
 
-    /// The progress in a lane's slot; `None` if no rank uses it or a new one is just taking it over.
+    /// The progress in a rank's slot; `None` if the slot is unused or a new attempt is just taking it over.
     #[must_use]
     pub fn read(&self, rank: Rank) -> Option<Progress> {
         let (before, after) = (self.slot(rank)?, self.slot(rank)?);

@@ -1,5 +1,5 @@
-//! Progress of the ranks: one slot of eight aligned words a lane, in a memory file that the starter makes and the
-//! kernels map. A hint only: never journaled, never a proof of life. A rank that scribbles in it harms the display.
+//! Progress of the ranks: one slot of eight aligned words per rank, in a memory file that the starter creates and the
+//! kernels map. Only a hint: never journaled, never a proof of life. A rank that corrupts it harms only the display.
 //!
 //! The words of a slot: 0 the tag (subtask in the low half, attempt in the high half; 0: nobody yet), 1 cells done,
 //! 2 step of the newest checkpoint, 3 number of checkpoints, 4 the rank's time outside MPI in ns and 5 the attempt that
@@ -31,7 +31,7 @@ const WORKED_IN: usize = 5;
 const ASKING: usize = 6;
 const WANTED: usize = 7;
 
-/// Never 0 for a real attempt, since attempts count from 1.
+/// Packs subtask and attempt into a slot's tag. Never 0 for a real attempt, since attempts count from 1.
 fn tag(subtask: SubtaskId, attempt: Attempt) -> u64 {
     u64::from(subtask.0) | u64::from(attempt.0) << 32
 }

@@ -1,4 +1,4 @@
-//! The kernel's side: its own slot.
+//! The kernel's side of the progress file: its own slot.
 
 use super::map::Words;
 use super::{ASKING, CELLS, CHECKPOINTS, SLOT_WORDS, STEP, TAG, WANTED, WORKED, WORKED_IN, tag};
@@ -8,7 +8,7 @@ use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// One lane's slot, taken over by one attempt.
+/// One rank's progress slot, owned by one attempt.
 #[derive(Debug)]
 pub struct Slot {
     words: Words,
@@ -17,11 +17,11 @@ pub struct Slot {
 }
 
 impl Slot {
-    /// Opens the progress file and takes over the lane's slot. If the same attempt has it already (a shell
-    /// kernel opens it for each command), its numbers are kept.
+    /// Opens the progress file and takes over the rank's slot. If the same attempt owns it already (a shell kernel
+    /// opens it for each command), its values are kept.
     ///
     /// # Errors
-    /// When it cannot be opened and mapped, or has no such slot. Callers continue without it.
+    /// When the file cannot be opened and mapped, or has no such slot. Callers continue without it.
     pub fn open(path: &Path, rank: Rank, subtask: SubtaskId, attempt: Attempt) -> io::Result<Self> {
         let (words, first) = map(path, rank)?;
         let slot = Self { words, first, tag: tag(subtask, attempt) };
@@ -50,7 +50,7 @@ impl Slot {
         self.word(CELLS).store(cells, Ordering::Release);
     }
 
-    /// Reports how many cells of another subtask of the same rank are done: the slot is that subtask's then.
+    /// Reports the cells done in another subtask of the same rank, and retags the slot with that subtask.
     pub fn cells_of(&self, subtask: SubtaskId, attempt: Attempt, cells: u64) {
         let tag = tag(subtask, attempt);
         if self.word(TAG).load(Ordering::Acquire) == tag {
@@ -73,21 +73,21 @@ impl Slot {
         self.word(WANTED).load(Ordering::Acquire) == self.tag
     }
 
-    /// Reports that the kernel asks whether checkpoints are due.
+    /// Reports that the kernel polls whether a checkpoint is due.
     pub fn asking(&self) {
         self.word(ASKING).store(1, Ordering::Relaxed);
     }
 
-    /// Takes the request for a checkpoint back.
+    /// Clears a checkpoint request for this attempt.
     pub fn answer(&self) {
         let _ = self.word(WANTED).compare_exchange(self.tag, 0, Ordering::AcqRel, Ordering::Relaxed);
     }
 }
 
-/// Leaves a rank's time outside MPI in its slot, and nothing else there changes.
+/// Stores a rank's time outside MPI in its slot, and changes nothing else there.
 ///
 /// # Errors
-/// As [`Slot::open`].
+/// As [`ProgressSlot::open`].
 pub fn leave_worked(path: &Path, rank: Rank, attempt: Attempt, ns: u64) -> io::Result<()> {
     let (words, first) = map(path, rank)?;
     words.words()[first + WORKED].store(ns, Ordering::SeqCst);
@@ -95,7 +95,7 @@ pub fn leave_worked(path: &Path, rank: Rank, attempt: Attempt, ns: u64) -> io::R
     Ok(())
 }
 
-/// The file's words up to the end of a lane's slot, and the first of that.
+/// Maps the file up to the end of a rank's slot. Returns the words and the index of the slot's first word.
 fn map(path: &Path, rank: Rank) -> io::Result<(Words, usize)> {
     let file = OpenOptions::new().read(true).write(true).open(path)?;
     let first = rank.0 as usize * SLOT_WORDS;

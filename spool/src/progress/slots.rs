@@ -13,20 +13,20 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// The progress that a rank reports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Progress {
-    /// The subtask it works on.
+    /// The subtask that the rank works on.
     pub subtask: SubtaskId,
     pub attempt: Attempt,
     /// Cells done; the kernel's own count.
     pub cells: u64,
-    /// Step of the newest checkpoint it wrote in this attempt; 0 while [`Progress::checkpoints`] is 0.
+    /// Step of the newest checkpoint written in this attempt; 0 while [`SlotProgress::checkpoints`] is 0.
     pub step: Step,
-    /// How many checkpoints it wrote in this attempt.
+    /// Number of checkpoints written in this attempt.
     pub checkpoints: u64,
-    /// Whether it has asked if a checkpoint is due, and so would notice a request.
+    /// Whether the kernel has polled for due checkpoints, and so would notice a request.
     pub is_asking: bool,
 }
 
-/// All slots of a job's lanes.
+/// The progress slots of all ranks of a job.
 #[derive(Debug)]
 pub struct Slots {
     file: File,
@@ -35,7 +35,8 @@ pub struct Slots {
 }
 
 impl Slots {
-    /// A new memory file with a slot for each of `ranks` lanes. Its descriptor is close-on-exec; its size is sealed.
+    /// Creates a memory file with a slot for each of `ranks` ranks. The descriptor is close-on-exec, and the size is
+    /// sealed.
     pub fn create(ranks: u32) -> io::Result<Self> {
         let fd = memfd_create("dc-progress", MFdFlags::MFD_CLOEXEC | MFdFlags::MFD_ALLOW_SEALING)?;
         let file = File::from(fd);
@@ -45,10 +46,10 @@ impl Slots {
         Self::over(file, ranks)
     }
 
-    /// Opens the file that [`Slots::create`] made, inherited from another process.
+    /// Opens a file made by [`ProgressSlots::create`] and inherited from another process.
     ///
     /// # Errors
-    /// When it is not such a file, or has fewer slots.
+    /// When the descriptor is not such a file, or has too few slots.
     pub fn from_fd(fd: OwnedFd, ranks: u32) -> io::Result<Self> {
         Self::over(File::from(fd), ranks)
     }
@@ -65,8 +66,8 @@ impl Slots {
         self.words.words().chunks_exact(SLOT_WORDS).nth(rank.0 as usize)
     }
 
-    /// The progress in a lane's slot; `None` if no rank uses it or a new one is just taking it over. The
-    /// numbers are of one attempt, but not of one instant.
+    /// The progress in a rank's slot; `None` if the slot is unused or a new attempt is just taking it over. The values
+    /// belong to one attempt, but are not an atomic snapshot.
     #[must_use]
     pub fn read(&self, rank: Rank) -> Option<Progress> {
         let slot = self.slot(rank)?;
@@ -85,7 +86,7 @@ impl Slots {
         })
     }
 
-    /// The time outside MPI that the lane's rank has left in this attempt, in ns; 0 if it has left none.
+    /// The time outside MPI that the rank reported for this attempt, in ns; 0 if none.
     #[must_use]
     pub fn worked_ns(&self, rank: Rank, attempt: Attempt) -> u64 {
         let slot =
@@ -93,15 +94,15 @@ impl Slots {
         slot.map_or(0, |slot| slot[WORKED].load(Ordering::Acquire))
     }
 
-    /// Requests a checkpoint of the attempt in this lane: its next query whether one is due returns yes.
-    /// Another attempt that takes over the lane is not affected.
+    /// Requests a checkpoint from this attempt: its next poll reports one as due. A later attempt in the same slot is
+    /// not affected.
     pub fn want_checkpoint(&self, rank: Rank, subtask: SubtaskId, attempt: Attempt) {
         if let Some(slot) = self.slot(rank) {
             slot[WANTED].store(tag(subtask, attempt), Ordering::Release);
         }
     }
 
-    /// How many lanes it has.
+    /// Number of slots.
     #[must_use]
     pub fn ranks(&self) -> u32 {
         self.ranks

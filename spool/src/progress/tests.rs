@@ -1,4 +1,4 @@
-//! Slots between the two sides, and files that must not be mapped.
+//! Tests of progress slots between writer and reader, and of files that must not be mapped.
 
 use super::*;
 use dc_model::Rank;

@@ -1,5 +1,5 @@
-//! What a result for a grid says of its values: variables with names, attributes, further axes and a missing value.
-//! Such a result has the layout `bytes`, and begins with its description; docs/spool-format.md has the format.
+//! The self-description of a grid result: variables with names, attributes, extra axes and a missing value. Such a
+//! result has the layout `bytes` and starts with its description; docs/spool-format.md has the format.
 
 use super::{Dtype, Head, Layout};
 use dc_model::netcdf::Attribute;
@@ -12,12 +12,12 @@ const TEXT_BYTES_MAX: u32 = 16 << 20;
 
 #[derive(Clone, PartialEq, Debug)]
 pub struct Description {
-    /// Of the cells; never `bytes`.
+    /// The order of the cells; never `bytes`.
     pub layout: Layout,
-    /// A cell has the values of each in turn.
+    /// Each cell holds the values of these variables, in order.
     pub variables: Vec<Variable>,
     pub axes: Vec<Axis>,
-    /// The bytes before the values.
+    /// The description's encoded length, which is the offset of the values.
     pub len_bytes: u64,
 }
 
@@ -27,9 +27,9 @@ pub struct Variable {
     pub dtype: Dtype,
     /// Values in each cell.
     pub values: u32,
-    /// Its axes besides those of the cells, as indices into [`Description::axes`].
+    /// The variable's extra axes, as indices into [`ResultDescription::axes`].
     pub axes: Vec<usize>,
-    /// The encoded value that means none.
+    /// The encoded missing value.
     pub missing: Option<Vec<u8>>,
     pub attributes: Vec<Attribute>,
 }
@@ -38,13 +38,13 @@ pub struct Variable {
 pub struct Axis {
     pub name: String,
     pub length: u32,
-    /// Its coordinates, or none.
+    /// The axis's coordinates; may be empty.
     pub values: Vec<f64>,
     pub attributes: Vec<Attribute>,
 }
 
 impl Description {
-    /// Of a result with a type.
+    /// Describes a typed result that has no description of its own: one unnamed variable.
     #[must_use]
     pub fn plain(head: Head) -> Self {
         let (dtype, values) = (head.dtype, head.values_per_cell);
@@ -56,7 +56,7 @@ impl Description {
     /// Reads the description at the beginning of a result's bytes; `None` if they have none.
     ///
     /// # Errors
-    /// Says what is wrong with it.
+    /// A message that explains why the description is invalid.
     pub fn read(mut bytes: impl Read) -> Result<Option<Self>, String> {
         let (mut magic, mut len) = ([0; MAGIC.len()], [0; 4]);
         if bytes.read_exact(&mut magic).is_err() || magic != *MAGIC {
@@ -128,7 +128,7 @@ fn attributes(of: &Value) -> Result<Vec<Attribute>, String> {
     of["attributes"].as_object().into_iter().flatten().map(one).collect()
 }
 
-/// A name that NetCDF allows, and that is none of the library's own.
+/// Checks that NetCDF allows the name, and that it is not reserved by the library.
 fn name(text: &str) -> Result<String, String> {
     let is_name = text.starts_with(char::is_alphanumeric)
         && !text.ends_with(' ')

@@ -30,23 +30,23 @@ pub enum Dtype {
 }
 
 impl Dtype {
-    /// All of them, in the order of their numbers.
+    /// All types, in the order of their numbers.
     pub const ALL: [Self; 10] =
         [Self::U1, Self::I1, Self::U2, Self::I2, Self::U4, Self::I4, Self::U8, Self::I8, Self::F4, Self::F8];
 
-    /// From its number in the file, or in the C interface.
+    /// Converts the type's number in the file or in the C interface.
     #[must_use]
     pub fn from_number(number: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|dtype| *dtype as u8 == number)
     }
 
-    /// From its code, such as `f8`.
+    /// Parses a numpy type code, such as `f8`.
     #[must_use]
     pub fn parse(code: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|dtype| dtype.code() == code)
     }
 
-    /// Its code: a letter for the kind and the bytes it takes.
+    /// The numpy type code: a letter for the kind, and the size in bytes.
     #[must_use]
     pub fn code(self) -> &'static str {
         match self {
@@ -63,7 +63,7 @@ impl Dtype {
         }
     }
 
-    /// Bytes one value takes.
+    /// Size of one value in bytes.
     #[must_use]
     pub fn bytes(self) -> usize {
         match self {
@@ -90,7 +90,7 @@ impl Dtype {
         }
     }
 
-    /// Whether it can hold a NaN.
+    /// Whether the type can hold a NaN.
     #[must_use]
     pub fn is_float(self) -> bool {
         matches!(self, Self::F4 | Self::F8)
@@ -116,10 +116,10 @@ pub enum Layout {
 }
 
 impl Layout {
-    /// All of them, in the order of their numbers.
+    /// All layouts, in the order of their numbers.
     pub const ALL: [Self; 3] = [Self::Effective, Self::Block, Self::Bytes];
 
-    /// From its number in the file, or in the C interface.
+    /// Converts the layout's number in the file or in the C interface.
     #[must_use]
     pub fn from_number(number: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|layout| *layout as u8 == number)

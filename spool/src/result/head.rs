@@ -13,7 +13,7 @@ pub struct Head {
     pub layout: Layout,
     /// Values per cell; at least 1.
     pub values_per_cell: u32,
-    /// Values in all; a multiple of [`Head::values_per_cell`].
+    /// Total number of values; a multiple of [`ResultFormat::values_per_cell`].
     pub values: u64,
 }
 
@@ -35,7 +35,7 @@ pub enum HeadError {
 }
 
 impl Head {
-    /// The head for data of `bytes` bytes.
+    /// Validates and builds the format of a result of `bytes` bytes.
     pub fn new(dtype: Dtype, layout: Layout, values_per_cell: u32, bytes: u64) -> Result<Self, HeadError> {
         let value_bytes = dtype.bytes() as u64;
         if values_per_cell == 0 {
@@ -54,7 +54,7 @@ impl Head {
         Ok(Self { dtype, layout, values_per_cell, values })
     }
 
-    /// How many cells it has values for; for [`Layout::Bytes`], how many bytes.
+    /// Number of cells in the result; for [`Layout::Bytes`], the number of bytes.
     #[must_use]
     pub fn cells(&self) -> u64 {
         self.values / u64::from(self.values_per_cell.max(1))

@@ -1,5 +1,5 @@
-//! Results: what an attempt hands over, one file per attempt, in `result/`; docs/spool-format.md has the
-//! format. The journal alone decides which of them count.
+//! Results: an attempt's output, one file per attempt, in `result/`; docs/spool-format.md has the format. The journal
+//! alone decides which of them count.
 
 mod description;
 mod dtype;
@@ -22,7 +22,7 @@ use thiserror::Error;
 /// Why a result was not written.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum ResultError {
-    /// A step of writing failed; nothing of it is left, and an earlier result stays until the rename.
+    /// A step of writing failed. No partial file is left, and an earlier result stays until the rename.
     #[error("{0}")]
     File(#[from] FileError),
     /// The data do not fit the type, layout or values per cell.

@@ -21,7 +21,8 @@ impl Results {
     /// Opens an attempt's result and reads its header.
     ///
     /// # Errors
-    /// When there is none, its header is damaged, its length is not what that says, or it is another's.
+    /// When the result is missing, has a damaged header or the wrong length, or belongs to another job, subtask or
+    /// attempt.
     pub fn reader(&self, subtask: SubtaskId, attempt: Attempt) -> Result<Reader, RecordError> {
         let file = RecordFile::open(&self.dir, &layout::result(subtask, attempt), FileKind::Result)?;
         Reader::check(file, self.job, subtask, attempt)
@@ -36,7 +37,7 @@ impl Results {
 }
 
 impl Reader {
-    /// Like [`Results::reader`], for a file opened elsewhere; `named` is its path for messages.
+    /// Like [`ResultStore::reader`], for a file opened elsewhere; `named` is its path for messages.
     pub fn of_file(
         file: File,
         named: &Path,
@@ -70,7 +71,7 @@ impl Reader {
         self.head
     }
 
-    /// Length and CRC of its payload, as the header has them.
+    /// Length and CRC of the payload, from the header.
     #[must_use]
     pub fn meta(&self) -> ResultMeta {
         let header = self.file.header();
@@ -82,7 +83,7 @@ impl Reader {
         self.file.path()
     }
 
-    /// Where in the file the payload begins.
+    /// The payload's offset in the file.
     #[must_use]
     pub fn payload_at(&self) -> u64 {
         self.file.payload_at()
@@ -93,10 +94,10 @@ impl Reader {
         self.file.verify()
     }
 
-    /// Fills `out` from the payload, `at` bytes into it; not verified by itself.
+    /// Fills `out` from the payload, starting at offset `at`. Does not check the CRC.
     ///
     /// # Errors
-    /// When that reaches beyond the end, or cannot be read.
+    /// When the range extends beyond the payload, or cannot be read.
     pub fn read_at(&self, at: u64, out: &mut [u8]) -> Result<(), RecordError> {
         self.file.read(at, out)
     }

@@ -1,4 +1,4 @@
-//! Results on a real disk: read back, damaged at every byte, swapped, on a disk that fails.
+//! Tests of result files: round trips, damage at every byte, misplaced files, and a failing disk.
 
 use super::*;
 use crate::fakes::{FailingDisk, Fault};

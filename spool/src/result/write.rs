@@ -8,7 +8,7 @@ use crate::record_file::PIECE_BYTES;
 use dc_model::{Attempt, ResultMeta, SubtaskId};
 use std::io::Read;
 
-/// A result being written; dropped before [`Writer::finish`] it leaves nothing.
+/// A result being written. Leaves no file if dropped before [`ResultWriter::finish`].
 #[derive(Debug)]
 pub struct Writer {
     file: NewFile,
@@ -19,10 +19,10 @@ pub struct Writer {
 }
 
 impl Results {
-    /// Begins an attempt's result.
+    /// Starts writing an attempt's result.
     ///
     /// # Errors
-    /// When type, layout and values per cell do not go together, or the file cannot be made.
+    /// When type, layout and values per cell are inconsistent, or the file cannot be created.
     pub fn writer(
         &self,
         subtask: SubtaskId,
@@ -67,7 +67,7 @@ impl Writer {
     /// The header fields for what was written so far; an error if it cannot be finished yet.
     ///
     /// # Errors
-    /// When it is not a whole number of values and cells.
+    /// When the data is not a whole number of values and cells.
     pub fn head(&self) -> Result<Head, ResultError> {
         Ok(Head::new(self.dtype, self.layout, self.values_per_cell, self.header.payload_bytes)?)
     }
@@ -78,8 +78,8 @@ impl Writer {
         ResultMeta { len: self.header.payload_bytes, crc: self.header.payload_crc }
     }
 
-    /// Like [`Writer::finish`], but without any sync: for a copy of a result that is durable elsewhere, and
-    /// whose reader verifies length and checksum. A crash of the machine may leave it torn.
+    /// Like [`ResultWriter::finish`], but without any sync: for a copy of a result that is durable elsewhere, and whose
+    /// reader verifies length and checksum. A crash of the machine may leave it torn.
     pub fn finish_hint(mut self) -> Result<Head, ResultError> {
         let head = self.head()?;
         self.file.put(&self.header.encode(FileKind::Result, &head.encode()), 0)?;
@@ -87,10 +87,10 @@ impl Writer {
         Ok(head)
     }
 
-    /// Puts the result into place, durably, replacing an earlier one of the same attempt.
+    /// Commits the result durably, replacing an earlier one of the same attempt.
     ///
     /// # Errors
-    /// When it is not a whole number of values and cells, or a step fails.
+    /// When the data is not a whole number of values and cells, or a step fails.
     pub fn finish(mut self) -> Result<Head, ResultError> {
         let head = self.head()?;
         self.file.put(&self.header.encode(FileKind::Result, &head.encode()), 0)?;

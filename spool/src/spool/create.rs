@@ -1,12 +1,13 @@
-//! Making a job's directory.
+//! Creates a job's directory.
 //!
 //! Four calls wait for the disk before the first rank may start. Each is needed:
 //! - fdatasync of the job record before its rename: else the name could come back after a crash without the content;
-//! - fsync of the job's directory after the rename: it makes `job`, `lock`, `journal.000001`, `ckpt` and `result`
-//!   durable, all by one call, because they were made before it;
+//! - fsync of the job's directory after the rename: one call makes `job`, `lock`, `journal.000001`, `ckpt` and `result`
+//!   durable, because they were created before it;
 //! - fsync of the parent: else the whole directory could be gone;
-//! - fdatasync of the journal with its first records, which is [`Writer::sync`]'s, later. The segment's header needs
-//!   none of its own: all of it is known from the job record, so that a lost one is told from a damaged one.
+//! - fdatasync of the journal with its first records, done later by [`JournalWriter::sync`]. The segment's header needs
+//!   no sync of its own: all of it follows from the job record, so a lost header can be distinguished from a damaged
+//!   one.
 //!
 //! The empty directories `ckpt` and `result` are not synced themselves: there is nothing in them to lose.
 

@@ -23,7 +23,7 @@ use thiserror::Error;
 /// Why a job cannot be created or resumed.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum SpoolError {
-    /// The directory holds something already.
+    /// The directory is not empty.
     #[error("{} is not empty: name a new directory, or resume the job in it with --resume", shown(.0))]
     Taken(PathBuf),
     /// The path is not a directory.
@@ -37,13 +37,13 @@ pub enum SpoolError {
     Nowhere(PathBuf),
     #[error(transparent)]
     File(#[from] FileError),
-    /// The job record is missing, or not accepted.
+    /// The job record is missing or invalid.
     #[error(transparent)]
     Job(#[from] JobError),
     /// The journal cannot be written, or not be read.
     #[error("the journal in {}: {error}", shown(.dir))]
     Journal { dir: PathBuf, error: JournalError },
-    /// Another dcrun has the job.
+    /// Another dcrun holds the job's lock.
     #[error(transparent)]
     Lock(#[from] LockError),
 }
@@ -55,7 +55,7 @@ pub struct Spool {
     _lock: Lock,
 }
 
-/// A resumed job. Nothing is changed on disk yet; [`Spool::next_epoch`] does that.
+/// A locked job that is ready to resume. Nothing changes on disk until [`Spool::next_epoch`].
 #[derive(Debug)]
 pub struct Resumed {
     pub spool: Spool,
@@ -68,7 +68,7 @@ impl Spool {
     /// Creates the directory of a new job, and returns the journal of its first epoch. On return the job is
     /// durable; on failure everything that was created is removed again.
     ///
-    /// `path` must not exist, or be an empty directory of this user's; its parent must exist
+    /// `path` must not exist, or be an empty directory owned by this user; its parent must exist
     /// ([`Spool::make_parents`]).
     pub fn create(path: &Path, job: &JobRecord) -> Result<(Self, Writer), SpoolError> {
         create::create(Arc::new(Linux), path, job)
@@ -83,7 +83,7 @@ impl Spool {
         create::create(disk, path, job)
     }
 
-    /// Makes the directories above `path` that are missing, durably, of mode 0700.
+    /// Durably creates the missing parent directories of `path`, with mode 0700.
     pub fn make_parents(path: &Path) -> Result<(), FileError> {
         create::make_parents(path)
     }
@@ -91,7 +91,7 @@ impl Spool {
     /// Resumes the job in a directory: locks it, and reads its record and its journal.
     ///
     /// # Errors
-    /// When there is none, another dcrun has it, or it is damaged, foreign or of a newer version.
+    /// When there is no job, another dcrun holds it, or it is damaged, foreign or of a newer version.
     pub fn resume(path: &Path) -> Result<Resumed, SpoolError> {
         Self::resume_on(Arc::new(Linux), path)
     }
@@ -118,11 +118,11 @@ impl Spool {
         Ok(Resumed { spool, job, replay })
     }
 
-    /// Begins the next epoch: makes the records of `replay` durable, starts a new segment after them, and
-    /// removes the temporary files of the previous run.
+    /// Starts the next epoch: makes the records of `replay` durable, creates a new segment after them, and removes the
+    /// temporary files of the previous run.
     ///
     /// # Errors
-    /// When a step fails; the job is then as it was, but for an empty segment that counts for nothing.
+    /// When a step fails; the job is then unchanged, except for an empty segment that readers ignore.
     pub fn next_epoch(&self, replay: &Replay) -> Result<Writer, SpoolError> {
         let journal = |error| SpoolError::Journal { dir: self.dir.path().to_owned(), error };
         self.sync_journal(replay)?;
@@ -177,11 +177,11 @@ impl Spool {
         synced.map_err(|errno| FileError::os(Op::SyncData, &self.dir.path_of(&last), errno))
     }
 
-    /// Removes all that dc made, and the directory if nothing else is in it. For a job whose results have been
-    /// delivered, or that never began.
+    /// Removes all of dc's files, and the directory if nothing else is in it. For a job whose results have been
+    /// delivered, or that never started.
     ///
     /// # Errors
-    /// When something of it cannot be removed; the rest may be gone.
+    /// When a file cannot be removed; the others may be gone.
     pub fn remove(self) -> Result<Removed, FileError> {
         remove::remove(&self.dir)
     }
@@ -190,7 +190,7 @@ impl Spool {
     /// job's: `also` names those, which are removed after the job record.
     ///
     /// # Errors
-    /// When something of it cannot be removed; the rest may be gone.
+    /// When a file cannot be removed; the others may be gone.
     pub fn remove_at(path: &Path, also: &[&str]) -> Result<Removed, FileError> {
         remove::remove_with(&Dir::open(path)?, also)
     }
@@ -200,7 +200,7 @@ impl Spool {
         &self.dir
     }
 
-    /// Where it is, absolute.
+    /// The spool's absolute path.
     #[must_use]
     pub fn path(&self) -> &Path {
         self.dir.path()

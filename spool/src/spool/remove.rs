@@ -1,4 +1,4 @@
-//! Removes a job's directory: only dc's files, known by name and place; anything else stays and is reported.
+//! Removes a job's directory: only dc's files, recognised by name and location. Anything else stays and is reported.
 
 use crate::files::{Dir, Entry, FileError, Kind, TMP_PREFIX};
 use crate::layout;

@@ -1,4 +1,4 @@
-//! A job's directory: created with every call failing in turn, resumed, removed.
+//! Tests of a job's directory: creation with every call failing in turn, resume, and removal.
 
 use super::*;
 use crate::fakes::{FailingDisk, Fault};

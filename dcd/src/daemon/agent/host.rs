@@ -15,16 +15,16 @@ pub trait Channel: Debug {
     fn next_event(&mut self) -> Result<Option<Event>, Lost>;
 }
 
-/// The agent's surroundings. No method blocks for long: the results of slow work come back as calls of the agent.
-/// The defaults are those of a node without hooks, peers and attached commands.
+/// The agent's interface to the node. No method blocks for long: slow work reports back through a call of the agent.
+/// The defaults suit a node without hooks, peers and attached commands.
 pub trait Host {
     type Channel: Channel;
-    /// What [`Host::open`] needs of a job.
+    /// The data that [`AgentHost::open`] needs about a job.
     type Opening: Debug;
 
     /// Sends to dcsched. An error says why the connection is lost.
     fn send(&mut self, message: &FromNode, now: u64) -> Result<(), String>;
-    /// Closes the connection to dcsched, and dials again later. `tells_why`: dcsched gets the reason.
+    /// Closes the connection to dcsched, and dials again later. `sends_reason`: dcsched is sent the reason.
     fn hang_up(&mut self, why: &str, tells_why: bool, now: u64);
     /// The newest epoch of the scheduler that this node has obeyed.
     fn epoch_seen(&self) -> u32;
@@ -39,15 +39,15 @@ pub trait Host {
         record: Vec<u8>,
         hello: &mut Hello,
     ) -> Result<Self::Opening, Refusal>;
-    /// Begins to create the job's directory and a starter with this number; `Agent::on_opened` follows.
+    /// Starts creating the job's directory and a starter with this number; `NodeAgent::on_opened` follows.
     fn open(&mut self, job: JobUuid, opening: Self::Opening, number: u64) -> JobDir;
     /// The job's directory, if it exists.
     fn job_dir(&self, job: JobUuid) -> Option<JobDir>;
-    /// Connects to a starter. `None`: `Agent::on_reached` follows.
+    /// Connects to a starter. If this returns `None`, `NodeAgent::on_starter_connected` follows.
     fn reach(&mut self, job_dir: JobDir) -> Option<Result<Self::Channel, ConnectError>>;
     /// Whether a starter of dcd's own user holds its lock.
     fn is_alive(&self, job_dir: &JobDir) -> bool;
-    /// Begins to clean up after a starter; `Agent::on_cleaned_up` follows.
+    /// Starts cleaning up after a starter; `NodeAgent::on_cleaned_up` follows.
     fn clean_up(&mut self, cleanup: Cleanup);
 
     /// Whether dcsched accepts no more data at the moment.
@@ -70,21 +70,21 @@ pub trait Host {
     fn store(&mut self, _message: ToNode) -> Result<(), String> {
         Ok(())
     }
-    /// Returns orders that may go to the starter now, or keeps them for a later `Agent::pass_on`.
+    /// Returns orders that may go to the starter at once, or holds them for a later `NodeAgent::forward_orders`.
     fn admit(&mut self, _job: JobUuid, orders: Vec<ToStarter>) -> Option<Vec<ToStarter>> {
         Some(orders)
     }
-    /// Drops all orders that [`Host::admit`] has kept.
+    /// Drops all orders that [`AgentHost::admit`] is holding.
     fn drop_orders(&mut self) {}
     /// An attempt has ended with a result, or has failed.
     fn on_ended(&mut self, _job: JobUuid, _report: &FromStarter) {}
-    /// Copies the checkpoints that a part of an exchange offers; `Agent::report` then passes the part on.
+    /// Copies the checkpoints offered in a part of a gang's exchange; `NodeAgent::report` then forwards the part.
     fn await_copies(&mut self, _job: JobUuid, _part: Fence) {}
-    /// dcsched closes a job.
+    /// Called when dcsched closes a job.
     fn on_close(&mut self, _job: JobUuid, _remove: bool) {}
-    /// No process of the job is left.
+    /// Called when no process of the job is left.
     fn on_gone(&mut self, _job: JobUuid) {}
-    /// If so, `Agent::open_again` follows.
+    /// Whether the job's epilog is running. If so, `NodeAgent::open_again` follows.
     fn is_in_epilog(&self, _job: JobUuid) -> bool {
         false
     }
@@ -95,15 +95,15 @@ pub trait Host {
     fn is_attached(&self, _job: JobUuid) -> bool {
         false
     }
-    /// Passes a rank's request for input to that command.
+    /// Forwards a rank's request for input to the attached command.
     fn want_input(&mut self, _job: JobUuid, _want: FromStarter) {}
 }
 
-/// Why a job is not opened.
+/// Why a job cannot be opened on this node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Refusal {
     pub why: String,
-    /// The job's user may not run jobs on nodes such as this one.
+    /// True if the job's user may not run jobs on nodes such as this one.
     pub of_user: bool,
 }
 
@@ -113,7 +113,7 @@ impl From<String> for Refusal {
     }
 }
 
-/// Cleaning up after a job's starter.
+/// A request to clean up after a job's starter.
 #[derive(Clone, Debug)]
 pub struct Cleanup {
     /// The job's directory on this node.

@@ -1,4 +1,4 @@
-//! The jobs of this node: opening them, passing on orders, closing them, and carrying out their [`Want`]s.
+//! The jobs of this node: opening them, forwarding orders, closing them, and carrying out their [`NodeJobAction`]s.
 
 use super::job::{Job, Want};
 use super::{Agent, Host, Open, Refusal, Talk};
@@ -58,12 +58,12 @@ impl<H: Host> Agent<H> {
         }
     }
 
-    /// [`Host::open`] has finished, with the number of the job's starter.
+    /// Handles the end of [`AgentHost::open`], with the number of the job's starter.
     pub fn on_opened(&mut self, host: &mut H, uuid: JobUuid, opened: Result<u64, Refusal>, now: u64) {
         self.with_job(host, uuid, now, |job, wants| job.on_opened(opened, now, wants));
     }
 
-    /// [`Host::reach`] has finished.
+    /// Handles the end of [`AgentHost::connect_starter`].
     pub fn on_reached(
         &mut self,
         host: &mut H,
@@ -75,7 +75,7 @@ impl<H: Host> Agent<H> {
         self.with_job(host, uuid, now, |job, wants| job.on_reached(reached, now, until, wants));
     }
 
-    /// Messages have come from a starter, or its connection has ended.
+    /// Handles messages from a starter, or the end of its connection.
     pub fn on_received(&mut self, host: &mut H, uuid: JobUuid, now: u64) {
         let Some(job) = self.jobs.get_mut(&uuid) else { return };
         let mut wants = Vec::new();
@@ -83,7 +83,8 @@ impl<H: Host> Agent<H> {
         self.perform(host, uuid, &mut wants, now);
     }
 
-    /// [`Host::clean_up`] has finished, with the files that are not dc's, and the ends that the starter has saved.
+    /// Handles the end of [`AgentHost::clean_up`], with the files that are not dc's and the attempt-end reports that
+    /// the starter saved.
     pub fn on_cleaned_up(
         &mut self,
         host: &mut H,
@@ -96,7 +97,7 @@ impl<H: Host> Agent<H> {
         self.with_job(host, uuid, now, |job, wants| job.on_cleaned_up(cleaned, did_remove, ends, now, wants));
     }
 
-    /// Sends the job's user a line.
+    /// Sends a message to the job's user.
     pub fn notify(&mut self, host: &mut H, uuid: JobUuid, text: String, now: u64) {
         self.report(host, uuid, &FromStarter::Notice { text }, now);
     }
@@ -106,7 +107,7 @@ impl<H: Host> Agent<H> {
         self.with_job(host, uuid, now, |job, wants| job.tell(0, report, wants));
     }
 
-    /// Orders from dcsched, which the host may delay.
+    /// Handles orders from dcsched, which the host may delay.
     pub fn on_ordered(&mut self, host: &mut H, uuid: JobUuid, orders: Vec<ToStarter>, now: u64) {
         if let Some(orders) = host.admit(uuid, orders) {
             self.pass_on(host, uuid, orders, now);
@@ -141,7 +142,7 @@ impl<H: Host> Agent<H> {
         self.perform(host, uuid, &mut wants, now);
     }
 
-    /// Applies `act` to a job and carries out the resulting wants. Returns whether the job exists.
+    /// Applies `act` to a job and carries out the resulting actions. Returns whether the job exists.
     pub(super) fn with_job(
         &mut self,
         host: &mut H,
@@ -156,7 +157,6 @@ impl<H: Host> Agent<H> {
         true
     }
 
-    /// Carries out a job's wants.
     pub(super) fn perform(&mut self, host: &mut H, uuid: JobUuid, wants: &mut Vec<Want>, now: u64) {
         for want in wants.drain(..) {
             match want {

@@ -41,7 +41,7 @@ impl Lease {
         Some(until)
     }
 
-    /// A heartbeat is being sent; returns its number.
+    /// Records a heartbeat that is being sent, and returns its number.
     pub fn on_heartbeat(&mut self, now_ns: u64) -> u64 {
         self.number += 1;
         if self.sent.len() == SENT_MAX {
@@ -67,7 +67,7 @@ impl Lease {
         self.until_ns.filter(|until| *until > now_ns)
     }
 
-    /// When to give up the connection: a whole lease without an answer.
+    /// The time at which to drop the connection: after a whole lease without an answer.
     #[must_use]
     pub fn silent_ns(&self) -> u64 {
         self.heard_ns.saturating_add(self.lease_ns.max(1_000_000_000))

@@ -1,5 +1,5 @@
-//! Jobs that have a directory on this node and no starter. Each connection to dcsched is told of them until it closes
-//! or opens them: their attempts have died, except those with a saved end.
+//! Jobs that have a directory on this node but no starter. They are reported on each connection to dcsched until it
+//! closes or opens them: their attempts have died, except those with a saved end report.
 
 use dc_model::cluster::FromNode;
 use dc_model::cluster::node::Held;
@@ -9,7 +9,7 @@ use dc_model::{CpuSet, JobUuid, Rank};
 #[derive(Debug)]
 pub struct Leftovers {
     pub ends: Vec<FromStarter>,
-    /// When the ends were read.
+    /// When the end reports were read.
     pub since_ns: u64,
     /// No starter has run in the directory, so nothing has died.
     pub is_unused: bool,

@@ -1,5 +1,5 @@
-//! dcd's decisions: registration, the lease, and the state of each job (docs/node-states.md). Times are arguments,
-//! in ns of CLOCK_BOOTTIME, and I/O goes through a [`Host`], so the cluster simulator runs this code too.
+//! dcd's decisions: registration, the lease, and the state of each job (docs/node-states.md). Times are arguments, in
+//! ns of CLOCK_BOOTTIME, and I/O goes through an [`AgentHost`], so the cluster simulator runs this code too.
 
 mod host;
 mod job;
@@ -44,10 +44,10 @@ enum Talk {
     },
 }
 
-/// The starter of a job's directory when dcd starts.
+/// The state of a job's starter as found when dcd starts.
 #[derive(Debug)]
 pub enum Inherited {
-    /// There is none; an earlier one has saved these ends.
+    /// No starter is running; an earlier one saved these attempt-end reports.
     Absent(Vec<FromStarter>),
     /// The earlier dcd died between making the directory and starting the starter.
     NeverStarted,
@@ -72,11 +72,11 @@ pub struct Agent<H: Host> {
     /// Jobs to open again once their previous starter here is cleaned up.
     reopen: BTreeMap<JobUuid, Open<H::Opening>>,
     left: BTreeMap<JobUuid, Leftovers>,
-    /// The last starter's number: rises over all starts of dcd with one state directory.
+    /// The last starter's number, which increases across all starts of dcd with one state directory.
     number: u64,
     /// Number of subtasks that have succeeded since dcd started.
     done: u64,
-    /// A hook's failure that dcsched may not have received, and the heartbeat that was last sent behind it.
+    /// A hook failure that dcsched may not have received, and the number of the heartbeat last sent after it.
     unfit: Option<(String, Option<u64>)>,
     /// The last reason for a lost connection to dcsched, so that it is logged once.
     last_lost: Option<String>,
@@ -136,7 +136,7 @@ impl<H: Host> Agent<H> {
         self.jobs.iter().filter_map(|(uuid, job)| Some((*uuid, job.control()?)))
     }
 
-    /// Latest time to call [`Agent::on_time`].
+    /// Latest time to call [`NodeAgent::on_time`].
     pub fn deadline_ns(&self, host: &H) -> Option<u64> {
         let jobs = self.jobs.values().filter_map(|job| job.deadline_ns(self.close_wait_ns));
         let Talk::Welcome { next_heartbeat_ns, is_settled, settle_by_ns, .. } = self.talk else {
@@ -146,7 +146,7 @@ impl<H: Host> Agent<H> {
         jobs.chain([next_heartbeat_ns, self.lease.silent_ns()]).chain(settle).min()
     }
 
-    /// Does what is due. To be called before each wait for events.
+    /// Handles expired timers. Must be called before each wait for events.
     pub fn on_time(&mut self, host: &mut H, now: u64) {
         if let Talk::Welcome { next_heartbeat_ns, .. } = self.talk {
             if self.lease.silent_ns() <= now {

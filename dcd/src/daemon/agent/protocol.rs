@@ -48,7 +48,7 @@ impl<H: Host> Agent<H> {
         self.tell_progress(host, now);
     }
 
-    /// Sent only with heartbeats: progress is a hint.
+    /// Sends progress to dcsched. Only done with heartbeats, as progress is a hint.
     fn tell_progress(&mut self, host: &mut H, now: u64) {
         let news: Vec<_> = self.jobs.values_mut().filter_map(Job::progress).collect();
         for message in news {
@@ -59,7 +59,7 @@ impl<H: Host> Agent<H> {
         }
     }
 
-    /// Tells dcsched, once per connection, that every job on this node has been reported.
+    /// Reports to dcsched, once per connection, that every job on this node has been reported.
     pub(super) fn maybe_settle(&mut self, host: &mut H, now: u64) {
         let Talk::Welcome { is_settled, settle_by_ns, .. } = &mut self.talk else { return };
         if *is_settled
@@ -72,20 +72,20 @@ impl<H: Host> Agent<H> {
         let left: Vec<_> = self.left.iter().flat_map(|(job, left)| left.messages(*job, now)).collect();
         left.iter().for_each(|message| self.send(host, message, now));
         if !self.jobs.is_empty() {
-            // Its answer resumes paused starters before the first launch reaches them.
+            // The answer to this heartbeat resumes paused starters before the first launch reaches them.
             self.beat(host, now);
         }
         info!(jobs = self.jobs.len(), "reported this node's jobs to dcsched");
         self.send(host, &FromNode::Settled, now);
     }
 
-    /// dcsched is reached. The caller sends `Register` next.
+    /// Handles a new connection to dcsched. The caller sends `Register` next.
     pub fn on_link_up(&mut self, now: u64) {
         self.talk = Talk::Registered;
         self.lease.on_register(now);
     }
 
-    /// A hook has failed: dcsched is to drain the node.
+    /// Handles a failed hook: asks dcsched to drain the node.
     pub fn on_unfit(&mut self, host: &mut H, reason: String, now: u64) {
         self.unfit.get_or_insert((reason, None));
         self.beat(host, now);

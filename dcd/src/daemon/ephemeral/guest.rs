@@ -1,4 +1,4 @@
-//! What differs on a host that dc only visits: the user, some variables, and the way to other nodes.
+//! The adjustments for a host that dc uses only temporarily: the user, some variables, and the route to other nodes.
 
 use dc_link::private::{Origin, Tunnel, digest_of_variable};
 use dc_model::cluster::data::NodeAddress;
@@ -10,13 +10,13 @@ use std::os::unix::ffi::OsStrExt;
 
 /// Prefixes of the variables that describe dcd's own task, and not the node.
 const OF_TASK: [&str; 9] = ["SLURM", "SRUN_", "PMI", "OMPI_", "DC_", "PWD=", "OLDPWD=", "SHLVL=", "_="];
-/// Variables that belong to an account.
+/// Variables that depend on the user account.
 const OF_ACCOUNT: [&str; 5] = ["HOME", "USER", "LOGNAME", "TMPDIR", "XDG_RUNTIME_DIR"];
 
 /// How this node reaches the scheduler's host.
 #[derive(Debug)]
 pub enum Route {
-    /// The cluster is a lasting one, whose addresses hold on all hosts.
+    /// The cluster is permanent, and its addresses are valid on all hosts.
     AsTold,
     Direct(IpAddr),
     Carried(Tunnel),
@@ -24,7 +24,7 @@ pub enum Route {
 
 #[derive(Debug)]
 pub struct Guest {
-    /// Whether jobs run as this process's user, whatever the number of their own is.
+    /// Whether jobs run as this process's user, whatever their own uid is.
     pub runs_any_user: bool,
     /// Variables that ranks get from this host: `NAME=`, and the value unless it is unset.
     variables: Vec<(Vec<u8>, Option<OsString>)>,
@@ -38,7 +38,8 @@ impl Guest {
     pub fn new(origin: &Origin, route: Route, own: Vec<(OsString, OsString)>) -> Self {
         let prefix = |name: &[u8]| [name, b"="].concat();
         let variables = match origin {
-            // What Slurm's plugins and the task prolog have set for this node, such as Slingshot's services.
+            // The variables that Slurm's plugins and the task prolog have set for this node, such as Slingshot's
+            // services.
             Origin::Slurm { given, .. } => own
                 .into_iter()
                 .filter(|(name, value)| !given.contains(&digest_of_variable(name, value)))
@@ -60,7 +61,7 @@ impl Guest {
         }
     }
 
-    /// Gives a job's environment this host's values.
+    /// Replaces variables in a job's environment with this host's values.
     pub fn localise(&self, env: &mut Vec<Vec<u8>>) {
         for (prefix, value) in &self.variables {
             env.retain(|var| !var.starts_with(prefix));
@@ -68,7 +69,8 @@ impl Guest {
         }
     }
 
-    /// A loopback address stands for the scheduler's host: a node runs there, or its tunnel ends there.
+    /// Rewrites a node's loopback address, which stands for the scheduler's host: a node runs there, or its tunnel ends
+    /// there.
     pub fn route(&mut self, node: &mut NodeAddress) {
         let Some(told) = node.address.parse::<SocketAddr>().ok().filter(|it| it.ip().is_loopback()) else {
             return;

@@ -1,5 +1,5 @@
-//! A node of a private cluster. It has no configuration and no lasting state: a [`Boot`] tells it all, its directory
-//! is temporary, and it ends with all its ranks when its standard input does.
+//! A node of a private cluster. It has no configuration and no persistent state: its boot message holds all settings,
+//! its directory is temporary, and it exits with all its ranks when its standard input ends.
 
 mod guest;
 mod serve;
@@ -31,11 +31,11 @@ type Failure = Box<dyn Error>;
 
 /// How long to try the scheduler's port if there is no other way to it.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// How long the node of the last dcrun may take to end.
+/// How long to wait for the previous dcrun's node on this host to exit.
 const LAST_NODE_ENDS: Duration = Duration::from_secs(2);
 
-/// Serves until the end; `from` is the file with the message, where tasks have no standard input. Returns whether
-/// the node has run. Call it while there is only one thread.
+/// Runs the node until it ends. `from` is the file with the boot message, where tasks have no standard input. Returns
+/// whether the node has run. Must be called while the process has only one thread.
 #[must_use]
 pub fn run(from: Option<&Path>) -> bool {
     let ended = try_run(from);
@@ -52,7 +52,8 @@ fn report(is_fatal: bool, text: String) {
 fn try_run(from: Option<&Path>) -> Result<(), Failure> {
     // Slurm's signals are for the ranks.
     SigSet::all().thread_block()?;
-    // Starters leave their dcd; a batch system that follows processes by their parents finds them below it.
+    // Starters detach from their dcd; as their subreaper, dcd keeps them visible to a batch system that tracks
+    // processes by parentage.
     dc_host::sweep::become_subreaper()?;
     umask(Mode::from_bits_truncate(0o077));
     let variables: Vec<_> = std::env::vars_os().collect();
@@ -123,7 +124,7 @@ fn check(needs: &[PathBuf]) -> Result<(), String> {
     })
 }
 
-/// Holds a lock of the whole host until this process ends, and warns if another node has it.
+/// Holds a host-wide lock until this process ends, and warns if another node has it.
 fn claim_host() {
     let (tell, told) = std::sync::mpsc::channel();
     let _ = private::beside("claim", move || {
@@ -136,8 +137,8 @@ fn claim_host() {
     }
 }
 
-/// The way to the scheduler, its address, and the host by which others are to dial this node. That is the address
-/// that has reached the scheduler: the host's name may be in no DNS.
+/// Returns the route to the scheduler, its address, and the host at which others should dial this node. That host is
+/// the local address that reached the scheduler, because the host's name may be in no DNS.
 fn find_scheduler(boot: &Boot, tunnel: Option<Tunnel>) -> Result<(Route, HostPort, String), Failure> {
     // The client's address and port, then the server's.
     let ssh = std::env::var("SSH_CONNECTION").ok().filter(|_| tunnel.is_some()).unwrap_or_default();
@@ -164,7 +165,7 @@ fn find_scheduler(boot: &Boot, tunnel: Option<Tunnel>) -> Result<(Route, HostPor
     Ok((Route::Carried(tunnel), HostPort { host: Ipv4Addr::LOCALHOST.to_string(), port }, own))
 }
 
-/// As [`find_scheduler`], without a connection: a lasting scheduler may be away for a while.
+/// Like [`find_scheduler`], but without connecting: a permanent scheduler may be down for a while.
 fn lasting_scheduler(boot: &Boot) -> (Route, HostPort, String) {
     let at = HostPort { host: boot.hosts.first().cloned().unwrap_or_default(), port: boot.port };
     let source = |to: SocketAddr| {
@@ -177,7 +178,7 @@ fn lasting_scheduler(boot: &Boot) -> (Route, HostPort, String) {
     (Route::AsTold, at, own.map_or_else(private::host_name, |ip| ip.to_string()))
 }
 
-/// Writes the key and the peers file; all else is as without a dc.toml.
+/// Writes the key and the peers file, and builds the settings; everything else has its default.
 fn settings(
     boot: &Boot,
     seat: &Seat,

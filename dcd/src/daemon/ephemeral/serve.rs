@@ -16,12 +16,13 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// Seconds without a scheduler after which a node ends: a connection that was cut may not tell its end.
+/// Seconds without a scheduler after which a node exits: a broken connection may never report its end.
 const STAYS_S: u32 = 300;
-/// The same for a node that may have to requeue the job: Slurm takes minutes to notice a lost host.
+/// The longer timeout of a node that may have to requeue the job: Slurm takes minutes to notice a lost host.
 const WATCHER_STAYS_S: u32 = 1200;
 const ASK_SLURM_S: u32 = 20;
-/// Where Slurm signals all processes of the step, starters have the signal by then, and do not repeat it.
+/// Delay before a signal is forwarded. Where Slurm signals all processes of the step, starters have received it by
+/// then, and do not repeat it.
 const PASS_AFTER: Duration = Duration::from_millis(100);
 /// Signals that are about this process, or that Slurm sends around a suspension.
 const NOT_PASSED: [Signal; 6] =
@@ -34,7 +35,7 @@ enum Wake {
     Tick,
     ChildEnded,
     Terminated,
-    /// The ranks are to get this signal.
+    /// Forward this signal to the ranks.
     Pass(u8),
 }
 
@@ -100,7 +101,7 @@ impl Wakes {
     }
 }
 
-/// What decides on the node's end.
+/// The state that decides when an ephemeral node exits.
 pub struct Life {
     /// The file that stands for standard input.
     file: Option<PathBuf>,
@@ -109,7 +110,7 @@ pub struct Life {
     is_kept: bool,
     /// The host of the batch script, if this node watches for its loss.
     watched: Option<String>,
-    /// Counted in ticks, so that a suspension is no part of it.
+    /// Seconds without a scheduler, counted in ticks so that a suspension is excluded.
     cut_off_s: u32,
     is_terminated: bool,
 }
@@ -150,7 +151,7 @@ impl Life {
 }
 
 impl Daemon {
-    /// Must run in the main thread, to which orphans go.
+    /// Runs the loop of an ephemeral node. Must run in the main thread, which inherits orphans.
     pub(super) fn serve_ephemeral(&mut self, wakes: &Wakes, mut life: Life) -> io::Result<()> {
         self.signals.set_mask(&SigSet::empty())?;
         wakes.queue().bell = Some(self.system.workers.sender());
@@ -204,7 +205,7 @@ impl Daemon {
     }
 }
 
-/// The children of other threads are left to these, which wait for them.
+/// Reaps this thread's children only; other threads wait for their own.
 fn reap_orphans() {
     let flags = WaitPidFlag::WNOHANG | WaitPidFlag::__WNOTHREAD;
     while waitpid(None, Some(flags)).is_ok_and(|status| status != WaitStatus::StillAlive) {}

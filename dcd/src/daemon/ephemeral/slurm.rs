@@ -1,8 +1,8 @@
-//! What Slurm tells a task about its node, and the requeue of a job that has lost its batch host.
+//! Reads Slurm's variables about this node, and requeues a job that has lost its batch host.
 
 use std::process::Stdio;
 
-/// So many nodes watch for the loss of the batch host; more would flood Slurm's controller.
+/// How many nodes watch for the loss of the batch host; more would flood Slurm's controller.
 const WATCHERS: u64 = 4;
 const NODES_MAX: usize = 1 << 16;
 

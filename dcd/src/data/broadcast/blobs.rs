@@ -20,7 +20,7 @@ pub(crate) struct Blobs {
 }
 
 impl Blobs {
-    /// The store in a state directory; creates nothing. `is_by_user`: jobs belong to several users.
+    /// The store in a state directory; creates nothing. `is_multi_user`: jobs belong to several users.
     pub fn new(state: &Path, bytes_max: u64, is_by_user: bool) -> Self {
         Self { root: state.join("blobs"), bytes_max, user: is_by_user.then_some(0) }
     }

@@ -16,7 +16,7 @@ use dc_model::codec::DecodeError;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Timeout for the next piece of a file, in ns.
+/// Timeout for the next chunk of a file, in ns.
 const PIECE_NS: u64 = 60_000_000_000;
 const UP_NS: u64 = 5_000_000_000;
 
@@ -76,7 +76,7 @@ pub(super) fn take(
     }
 }
 
-/// Forwards the file to all branches while `take` receives it.
+/// Forwards the file to all branches while the callback receives it.
 fn pass_on<'a>(
     line: &mut Line<'a>,
     upload: &Upload,

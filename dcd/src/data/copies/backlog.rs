@@ -1,4 +1,4 @@
-//! What is still to be copied of one job, and where its copies are. No I/O.
+//! Tracks what is still to be copied of one job, and where its copies are. No I/O.
 
 use super::held::HeldSets;
 use dc_model::{Attempt, Restart, SubtaskId};
@@ -11,7 +11,7 @@ const CHEAP_A_ROUND: usize = 5;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct FinishedResult {
-    /// How long its attempt ran. The first field, so that results are ordered by it.
+    /// How long the attempt ran. The first field, so that results are ordered by it.
     pub ran_ns: u64,
     pub subtask: SubtaskId,
     pub attempt: Attempt,
@@ -20,14 +20,14 @@ pub(crate) struct FinishedResult {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum CopyItem {
     Checkpoint(SubtaskId, Restart),
-    /// A checkpoint that the partner does not prune, nor `other`, until it is told of others.
+    /// A checkpoint that the partner must not prune, nor `other`, until it receives a new list.
     Held {
         subtask: SubtaskId,
         restart: Restart,
         other: Option<Restart>,
     },
     Result(FinishedResult),
-    /// Nothing is sent: it only shows that a partner answers.
+    /// Sends nothing; only checks that a partner answers.
     Probe,
 }
 
@@ -47,7 +47,7 @@ pub(super) struct JobBacklog {
     /// Checkpoints whose copies are lost, for a job that is closed: nothing looks for its newest ones.
     lost_copies: BTreeMap<SubtaskId, Restart>,
     is_closed: bool,
-    /// Every node that has got a copy, with the results among them.
+    /// Every node that has received a copy, with the results among those copies.
     holders: BTreeMap<String, Vec<FinishedResult>>,
 }
 
@@ -56,13 +56,13 @@ impl JobBacklog {
         self.results.insert(result);
     }
 
-    /// A probe counts too: it is sent in the rounds of results.
+    /// Whether results or a probe are due; probes are sent in the rounds of results.
     pub fn has_results(&self) -> bool {
         self.needs_probe || !self.results.is_empty()
     }
 
-    /// The checkpoints that `partner` lacks: the newest of each changed subtask. A gang can only go on from one step
-    /// of all subtasks, so of a gang the newest step that all have reached.
+    /// The checkpoints that `partner` lacks: the newest of each changed subtask. A gang resumes from one step of all
+    /// subtasks, so for a gang the newest step that all have reached.
     pub fn take_checkpoints(
         &mut self,
         partner: &str,
@@ -86,8 +86,8 @@ impl JobBacklog {
             .collect()
     }
 
-    /// The order of checkpoints in a round. Where copying is slow, the last ones are pruned before their turn: so
-    /// those come first whose subtask has waited longest.
+    /// The sort key of checkpoints in a round. Where copying is slow, the last ones are pruned before their turn, so
+    /// the subtask that has waited longest comes first.
     pub fn turn_of(&self, item: CopyItem) -> Option<u64> {
         let CopyItem::Checkpoint(subtask, _) = item else { return None };
         self.copied_at_ns.get(&subtask).copied()
@@ -101,7 +101,7 @@ impl JobBacklog {
         results.map(CopyItem::Result).chain(probe).collect()
     }
 
-    /// No partner has answered: the item is due again.
+    /// Requeues an item after no partner has answered.
     pub fn put_back(&mut self, item: CopyItem) {
         match item {
             CopyItem::Checkpoint(subtask, restart) if self.is_closed => {
@@ -134,7 +134,7 @@ impl JobBacklog {
         self.holders.entry(node.to_owned()).or_default()
     }
 
-    /// The cluster's nodes have changed: what is on a node that has left is copied again.
+    /// Handles a change of the cluster's nodes: copies on a node that has left are due again.
     pub fn on_nodes(&mut self, is_present: impl Fn(&str) -> bool) {
         let gone = self.holders.iter_mut().filter(|(node, _)| !is_present(node));
         self.results.extend(gone.flat_map(|(_, results)| std::mem::take(results)));

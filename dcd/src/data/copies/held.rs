@@ -42,7 +42,7 @@ impl HeldSets {
         self.holders.insert((subtask, restart), node.to_owned());
     }
 
-    /// What was on a node that has left is copied again.
+    /// Handles a change of the cluster's nodes: copies on a node that has left are due again.
     pub fn on_nodes(&mut self, is_present: impl Fn(&str) -> bool) {
         self.holders.retain(|_, node| is_present(node));
         self.is_due = true;

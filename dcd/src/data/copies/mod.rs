@@ -1,8 +1,8 @@
-//! Copies of checkpoints and results on other nodes, so that work survives the loss of a node. A thread ([`watch`])
-//! decides what is due ([`backlog`]) and sends it to this node's partner ([`partners`]), which keeps it in its
-//! [`store`]. Before a restarted attempt is launched, all nodes are asked for newer checkpoints than the local ones
-//! ([`restore`]); a command asks them for results that their own node does not give. A gang's safe set stays on the partner
-//! ([`held`]), and the copies of a lost node are copied once more ([`passed_on`]).
+//! Copies of checkpoints and results on other nodes, so that work survives the loss of a node. A thread
+//! ([`replicator`]) decides what is due ([`backlog`]) and sends it to this node's partner ([`partners`]), which keeps
+//! it in its [`store`]. Before a restarted attempt is launched, all nodes are asked for newer checkpoints than the
+//! local ones ([`restore`]); a command asks them for results that their own node cannot supply. A gang's safe set stays
+//! on the partner ([`held`]), and the copies of a lost node are copied once more ([`orphaned`]).
 //!
 //! Only checkpoints of earlier attempts are used, as the scheduler knows that those have ended. Every copy is
 //! verified before it is used; a damaged one counts as missing.
@@ -42,7 +42,7 @@ const TOLD_MAX: usize = 4096;
 
 /// A message from the copying thread about a job.
 pub(crate) enum CopyEvent {
-    /// A line for the user.
+    /// A message for the job's user.
     Notice(String),
     /// The set that this part of an exchange offers is copied.
     SetCopied(Fence),
@@ -116,25 +116,25 @@ impl Copies {
         }
     }
 
-    /// The nodes of the cluster.
+    /// Updates the list of the cluster's nodes.
     pub fn set_peers(&self, nodes: Vec<NodeAddress>) {
         self.known_nodes.set(nodes);
         self.tell(ToWatch::Peers);
     }
 
-    /// A job is getting a starter here.
+    /// Registers a job that is getting a starter here.
     pub fn on_opening(&self, job_dir: &JobDir) {
         self.tell(ToWatch::Job(job_dir.job(), (!job_dir.is_other_users()).then(|| job_dir.dir().to_owned())));
     }
 
-    /// If the job has work to keep, its user is told at once where no copies can be made.
+    /// If the job has work to preserve and no copies can be made, its user is warned at once.
     pub fn on_record(&self, record: &JobRecord) {
         if record.has_work_to_keep() {
             self.tell(ToWatch::Expected(record.uuid));
         }
     }
 
-    /// An earlier dcd has left this job here.
+    /// Registers a job that an earlier dcd left here.
     pub fn on_inherited(&self, job_dir: &JobDir, has_starter: bool) {
         self.tell(ToWatch::Inherited(job_dir.job()));
         if has_starter {
@@ -143,7 +143,7 @@ impl Copies {
         }
     }
 
-    /// A job's starter is running. That of another user has to report the checkpoints.
+    /// Handles a running starter. Another user's starter is asked to report its checkpoints.
     pub fn on_starter(&self, job_dir: &JobDir) {
         let Some(watch) = self.watch.clone().filter(|_| job_dir.is_other_users()) else { return };
         let job_dir = job_dir.clone();
@@ -174,7 +174,7 @@ impl Copies {
         self.tell(ToWatch::Gang(job, subtasks));
     }
 
-    /// Returns the part if it waits for no copies; else [`CopyEvent::SetCopied`] does.
+    /// Returns the part if it waits for no copies; otherwise [`CopyEvent::SetCopied`] delivers it later.
     pub fn on_set_part(&self, job: JobUuid, mut fence: Fence) -> Option<Fence> {
         let part = SetPart::decode_all(&fence.bytes).ok()?.pop()?;
         // The other nodes need not know the subtasks.
@@ -192,12 +192,12 @@ impl Copies {
         self.tell(ToWatch::Result(job, result));
     }
 
-    /// The job was closed; `remove`: for good.
+    /// Handles a closed job; `remove`: its files are no longer needed.
     pub fn on_closed(&self, job: JobUuid, remove: bool) {
         self.tell(ToWatch::Gone(job, remove));
     }
 
-    /// What fetches checkpoints from other nodes before a launch; `None` if copies are disabled, unless `always`.
+    /// Returns a fetcher of checkpoints from other nodes; `None` if copies are disabled, unless `always`.
     pub fn bring(&self, always: bool) -> Option<restore::Restore> {
         let nodes = (always || self.are_made).then(|| self.known_nodes.ring())?;
         let (known_nodes, store, job_dirs) =

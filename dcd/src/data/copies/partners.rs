@@ -1,4 +1,4 @@
-//! Sends copies to this node's partner. If that is away, or refuses a copy, the next node takes its place.
+//! Sends copies to this node's partner. If the partner is unreachable or refuses a copy, the next node takes its place.
 //!
 //! A job's user can change its files at any time, so nothing here waits for the user's processes, and the announced
 //! length of a file is always sent.
@@ -32,14 +32,14 @@ pub(crate) enum CopyTarget {
     Nowhere(&'static str),
 }
 
-/// What has become of an item.
+/// The outcome of offering one item to the partners.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum CopyOutcome {
-    /// With the name of the node that has the copy.
+    /// Copied to the node of this name.
     Copied(String),
-    /// Its file was removed meanwhile, or is not on this node.
+    /// The item's file was removed meanwhile, or is not on this node.
     Missing,
-    /// No partner wants it, and trying again does not help.
+    /// Every partner refused the item; retrying does not help.
     Refused(String),
     /// No partner has answered.
     Unanswered(String),
@@ -115,7 +115,7 @@ impl PartnerNodes {
         all
     }
 
-    /// `false` if the item's file does not exist.
+    /// Sends one item; returns `false` if its file does not exist.
     fn send_item(
         &self,
         line: &mut Line<'_>,
@@ -169,7 +169,7 @@ impl PartnerNodes {
         Ok(true)
     }
 
-    /// A file with its user, where jobs belong to several, and its length.
+    /// Opens a job's file. Returns its user (where jobs belong to several), its length and the file.
     fn open(
         &self,
         job: JobUuid,
@@ -219,7 +219,8 @@ impl PartnerNodes {
     }
 }
 
-/// Pads with zeros, so that the connection stays usable for other jobs. The checksum shows the damage.
+/// Reads a chunk and pads it with zeros, so that the connection stays usable for other jobs. The checksum reveals the
+/// damage.
 fn read_or_zeroes(file: &File, at: u64, bytes: usize) -> Vec<u8> {
     let mut piece = vec![0; bytes];
     let mut filled = 0;

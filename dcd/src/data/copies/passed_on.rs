@@ -1,4 +1,5 @@
-//! When a node is lost, the copies that it has left here are the only ones: they are passed on to this node's partner.
+//! When a node is lost, the copies that it left here are the only ones, so they are copied again to this node's
+//! partner.
 
 use super::backlog::{CopyItem, FinishedResult};
 use super::partners::{CopyOutcome, PartnerNodes};
@@ -13,7 +14,7 @@ const ABSENT_NS: u64 = 5_000_000_000;
 #[derive(Default, Debug)]
 pub(super) struct PassedOnCopies {
     pub due_at_ns: Option<u64>,
-    /// The nodes that have got a job's copies from here.
+    /// The nodes that have received a job's copies from here.
     holders: BTreeMap<JobUuid, BTreeSet<String>>,
 }
 

@@ -83,7 +83,7 @@ impl Restore {
         own.close();
     }
 
-    /// The job's own checkpoints, once its directory or starter is there.
+    /// Opens the job's own checkpoints, waiting for its directory or starter to appear.
     fn own<'a>(&self, job: JobUuid, conn: &'a mut Option<Conn>, stop: &AtomicBool) -> Option<Location<'a>> {
         let is_there = |job_dir: &JobDir| match job_dir.is_other_users() {
             true => job_dir.connect().is_ok(),

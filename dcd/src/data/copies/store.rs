@@ -17,7 +17,7 @@ use std::time::{Duration, SystemTime};
 /// A job's copies are removed after this time without a request for them.
 const AGE_MAX: Duration = Duration::from_secs(24 * 3600);
 
-/// The file that says who may fetch the results: a user id, or nothing where all jobs belong to one user.
+/// The file that names who may fetch the results: a user id, or nothing where all jobs belong to one user.
 const OWNER: &str = "owner";
 const OWNER_BYTES_MAX: u64 = 16;
 
@@ -42,7 +42,7 @@ pub(super) type PairedCopies = BTreeMap<(JobUuid, String), BTreeSet<StoredCopy>>
 #[derive(Clone, Debug)]
 pub(crate) struct Store {
     root: PathBuf,
-    /// The copies that have come since dcd was started.
+    /// The copies received since dcd was started.
     paired: Arc<Mutex<PairedCopies>>,
 }
 
@@ -56,14 +56,14 @@ impl Store {
         self.paired.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes that this node has the same files. A node of an older release does not give its name.
+    /// Records that `node` has the same files. A node of an older release does not send its name.
     pub fn pair(&self, job: JobUuid, copy: StoredCopy, node: &str) {
         if !node.is_empty() {
             self.paired().entry((job, node.to_owned())).or_default().insert(copy);
         }
     }
 
-    /// The copies whose other node has left.
+    /// Removes and returns the copies whose other node has left.
     pub(super) fn take_unpaired(&self, is_present: impl Fn(&str) -> bool) -> PairedCopies {
         let mut paired = self.paired();
         let (kept, unpaired) =
@@ -108,7 +108,7 @@ impl Store {
         Ok((copies, incoming))
     }
 
-    /// Names the checkpoints of a subtask that stay when newer ones come; `adds`: besides those named before.
+    /// Sets the checkpoints of a subtask that stay when newer ones arrive; `adds`: in addition to the earlier list.
     pub fn hold(
         &self,
         job: JobUuid,
@@ -136,7 +136,7 @@ impl Store {
         Dir::open(&self.root)?.subdir_or_make(job.to_string(), layout::DIR_MODE)
     }
 
-    /// Begins the file of a result's copy.
+    /// Creates the file for a result's copy.
     pub fn take_result(&self, job: JobUuid, owner: ResultOwner, bytes: u64) -> Result<NewFile, FileError> {
         let dir = self.make(job)?;
         if self.owner(job).is_none() {
@@ -151,7 +151,7 @@ impl Store {
         Ok(file)
     }
 
-    /// `None` also if a crash has torn the file: then nobody gets the copies.
+    /// Reads the results' owner. `None` also if a crash has torn the file: then nobody gets the copies.
     fn owner(&self, job: JobUuid) -> Option<ResultOwner> {
         let bytes = Dir::open(&self.dir(job)).ok()?.read(OWNER, OWNER_BYTES_MAX).ok()?;
         match std::str::from_utf8(&bytes).ok()?.strip_suffix('\n')? {
@@ -166,7 +166,7 @@ impl Store {
         Some((dir, owner?))
     }
 
-    /// The job is still needed: restarts the time until its copies are removed.
+    /// Marks the job as still needed, which restarts the time until its copies are removed.
     pub fn touch(&self, job: JobUuid) {
         if let Ok(dir) = File::open(self.dir(job)) {
             // On failure the copies are only removed sooner.

@@ -25,15 +25,15 @@ use tracing::warn;
 const ROUND_NS: u64 = 200_000_000;
 /// First and longest delay after no partner has answered, in ns.
 const AGAIN_NS: [u64; 2] = [200_000_000, 10_000_000_000];
-/// Rounds in a row without an answer after which users are told.
+/// Consecutive unanswered rounds after which users are warned.
 const UNANSWERED_MAX: u32 = 3;
-/// Interval for telling partners that a job is still needed, and for removing old copies, in ns.
+/// Interval for reminding partners that a job is still needed, and for removing old copies, in ns.
 const REFRESH_NS: u64 = 3_600_000_000_000;
 
 #[derive(Default, Debug)]
 struct WatchedJob {
     backlog: JobBacklog,
-    /// Its directory, if dcd may read it.
+    /// The job's directory, if dcd may read it.
     dir: Option<PathBuf>,
     is_open: bool,
     is_inherited: bool,
@@ -58,7 +58,7 @@ pub(super) struct Watch {
     to_forget: Vec<JobUuid>,
     /// When the next round of results is due.
     round_at_ns: Option<u64>,
-    /// Rounds in a row in which no partner has answered, and when the next one may begin.
+    /// Consecutive rounds in which no partner has answered, and when the next one may start.
     unanswered: Option<(u32, u64)>,
     refresh_at_ns: u64,
 }
@@ -187,7 +187,7 @@ impl Watch {
                 });
             }
             ToWatch::Offer(uuid, offer, part) => {
-                // An empty ring is believed only of a gang's only node: the list of nodes may be incomplete.
+                // An empty ring is trusted only on a gang's only node: the list of nodes may be incomplete.
                 let has_partner = !self.ring.is_empty() || part.nodes > 1;
                 match self.jobs.get_mut(&uuid).filter(|job| job.is_open && has_partner) {
                     Some(job) => {
@@ -234,7 +234,7 @@ impl Watch {
         }
     }
 
-    /// Everything that is due. Without another node nothing is.
+    /// Takes all items that are due; none if there is no other node.
     fn take_due(&mut self, with_results: bool) -> Vec<(JobUuid, CopyItem)> {
         let Some(partner) = self.ring.first() else { return Vec::new() };
         let (mut checkpoints, mut results) = (Vec::new(), Vec::new());
@@ -287,7 +287,7 @@ impl Watch {
         }
     }
 
-    /// Tells the nodes with copies which jobs are still needed, and forgets closed jobs whose files are gone.
+    /// Reminds the nodes with copies which jobs are still needed, and forgets closed jobs whose files are gone.
     fn refresh(&mut self) {
         self.jobs.retain(|uuid, job| job.is_open || self.job_dirs.of(*uuid).is_ok());
         for (uuid, job) in self.jobs.iter().filter(|(_, job)| job.is_open) {

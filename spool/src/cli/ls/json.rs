@@ -1,4 +1,5 @@
-//! The listing as JSON, one object a line: the job, the journal's segments, the subtasks that began or have files.
+//! The listing as JSON, one object a line: the job, the journal's segments, and the subtasks that started or have
+//! files.
 
 use super::super::Failed;
 use super::super::holdings::Held;

@@ -1,4 +1,4 @@
-//! The listing for people.
+//! The listing as a human-readable table.
 
 use super::super::Failed;
 use super::super::holdings::Held;
@@ -74,7 +74,7 @@ type Row = [String; 6];
 
 const TITLES: [&str; 6] = ["SUBTASK", "NAME", "STATE", "ATTEMPT", "RESULT", "CHECKPOINTS"];
 
-/// A row for every subtask that began, or has files.
+/// A row for every subtask that started or has files.
 fn rows(listing: &Listing, job: Option<&(&JobRecord, States)>) -> Vec<Row> {
     let files = &listing.holdings.subtasks;
     let nothing = Held::default();
@@ -134,7 +134,7 @@ fn columns(rows: &[Row], out: &mut dyn Write) -> io::Result<()> {
     Ok(())
 }
 
-/// Bytes as people read them.
+/// Formats a size with a binary unit.
 fn size(bytes: u64) -> String {
     const UNITS: [&str; 5] = ["KiB", "MiB", "GiB", "TiB", "PiB"];
     if bytes < 1024 {

@@ -8,7 +8,7 @@ use dc_model::wire::ToStarter;
 use std::path::PathBuf;
 
 impl<C: Channel> Job<C> {
-    /// dcsched closes the job.
+    /// Handles dcsched's order to close the job.
     pub fn on_close(&mut self, remove: bool, now_ns: u64) {
         let is_new = self.closing.is_none();
         let closing = self.closing.get_or_insert(Closing {
@@ -39,8 +39,7 @@ impl<C: Channel> Job<C> {
         wants.push(Want::CleanUp(Cleanup { job_dir: self.job_dir.clone(), by_force, remove }));
     }
 
-    /// Cleaning up after the starter has finished: its processes are killed, and the directory is removed if
-    /// requested.
+    /// Handles a finished cleanup: the starter's processes are killed, and the directory is removed if requested.
     pub fn on_cleaned_up(
         &mut self,
         cleaned: Result<Vec<PathBuf>, String>,

@@ -1,5 +1,5 @@
-//! One job on this node: its directory and its starter. Implements the state table of docs/node-states.md.
-//! Actions for the caller are returned as [`Want`]s.
+//! One job on this node: its directory and its starter. Implements the state table of docs/node-states.md. Actions for
+//! the caller are returned as [`NodeJobAction`]s.
 
 mod end;
 mod progress;
@@ -29,13 +29,13 @@ const ORDERS_MAX: usize = 1 << 16;
 #[derive(Debug)]
 pub enum Want {
     Tell(FromNode),
-    /// The starter has died unasked, and has saved these ends.
+    /// The starter died unexpectedly, and saved these attempt-end reports.
     Leftovers(Vec<FromStarter>),
-    /// Clean up after the starter outside the loop; then call [`Job::on_cleaned_up`].
+    /// Clean up after the starter outside the loop; then call [`NodeJob::on_cleaned_up`].
     CleanUp(Cleanup),
-    /// Connect to the starter; then call [`Job::on_reached`].
+    /// Connect to the starter; then call [`NodeJob::on_starter_connected`].
     Nodes(JobDir),
-    /// A rank wants input: tell the attached command.
+    /// Forward a rank's input request to the attached command.
     Input(FromStarter),
     /// A part of an exchange about a gang's safe set, which may have to wait for copies.
     SetPart(dc_model::wire::Fence),
@@ -84,7 +84,7 @@ struct Closing {
     remove: bool,
     /// Since when no rank is running, in ns; `None` while one is.
     idle_since_ns: Option<u64>,
-    /// The starter was told to end at once.
+    /// The starter was ordered to exit at once.
     is_forced: bool,
     /// Do not report the end: dcsched never knew of this starter.
     is_silent: bool,
@@ -96,7 +96,7 @@ pub struct Job<C> {
     job_dir: JobDir,
     /// A worker thread is connecting to the starter.
     is_dialling: bool,
-    /// Orders may have been lost: ask for [`Want::Renew`] once the starter is connected.
+    /// Orders may have been lost: emit [`NodeJobAction::ReconnectScheduler`] once the starter is connected.
     renews: bool,
     /// The starter's number, unique among all starters that the job had on this node.
     number: u64,
@@ -114,9 +114,9 @@ pub struct Job<C> {
     wants: BTreeMap<(SubtaskId, Attempt), FromStarter>,
     /// The starter's state has not been reported to dcsched yet.
     is_untold: bool,
-    /// The first heartbeat after that report. dcsched answers it after killing the attempts that it has given up.
+    /// The first heartbeat after that report. dcsched answers it after killing the attempts that it has abandoned.
     reconciled_by: Option<u64>,
-    /// `None`: the starter keeps the terms that an earlier dcd gave it.
+    /// The lease terms; `None`: the starter keeps those from an earlier dcd.
     terms: Option<LeaseTerms>,
     /// A command was attached to the job's streams and has disconnected.
     had_reader: bool,
@@ -218,7 +218,7 @@ impl<C: Channel> Job<C> {
         }
     }
 
-    /// A command attached to the job's streams has disconnected.
+    /// Handles the disconnect of a command that was attached to the job's streams.
     pub fn on_reader_gone(&mut self, now_ns: u64) {
         self.had_reader = true;
         if let Some(closing) = self.closing.as_mut().filter(|closing| closing.idle_since_ns.is_some()) {
@@ -232,7 +232,7 @@ impl<C: Channel> Job<C> {
         if self.had_reader { READER_GONE_NS.min(of_unread_ns) } else { of_unread_ns }
     }
 
-    /// Latest time to call [`Job::on_time`], in ns.
+    /// Latest time to call [`NodeJob::on_time`], in ns.
     #[must_use]
     pub fn deadline_ns(&self, close_wait_ns: u64) -> Option<u64> {
         match &self.state {

@@ -11,7 +11,7 @@ use dc_spool::progress::Afar;
 use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
 
-/// What is known of the ranks' progress.
+/// Tracks the progress of a job's ranks, and what was last sent of it.
 #[derive(Debug, Default)]
 pub(super) struct Seen {
     file: Option<Afar>,
@@ -19,11 +19,11 @@ pub(super) struct Seen {
     lanes: BTreeMap<(SubtaskId, Attempt), (Rank, Option<Told>)>,
 }
 
-/// Cells, checkpoints, and whether the rank asks if one is due.
+/// Cells done, number of checkpoints, and whether the rank polls for due checkpoints.
 type Told = (u64, u32, bool);
 
 impl Seen {
-    /// An attempt was ordered, or found running.
+    /// Tracks an attempt that was ordered, or found running.
     pub fn add(&mut self, subtask: SubtaskId, attempt: Attempt, rank: Rank) {
         self.lanes.insert((subtask, attempt), (rank, None));
     }
@@ -51,7 +51,7 @@ impl Seen {
             let progress = file.read(*rank).filter(|it| (it.subtask, it.attempt) == (*subtask, *attempt))?;
             let (cells, checkpoints) = (progress.cells, progress.checkpoints as u32);
             let found = (cells, checkpoints, progress.is_asking);
-            // Even the first zeros are news: they show that the kernel uses dc.
+            // Even the first zeros are sent: they show that the kernel uses dc.
             let is_news = told.replace(found) != Some(found);
             is_news.then_some(RankProgress { subtask: *subtask, attempt: *attempt, cells, checkpoints })
         });
@@ -60,12 +60,12 @@ impl Seen {
 }
 
 impl<C: Channel> Job<C> {
-    /// The starter has sent its progress file. An invalid one is ignored: only the progress display suffers.
+    /// Stores the progress file that the starter sent. An invalid one is ignored: only the progress display suffers.
     pub fn set_progress_file(&mut self, fd: OwnedFd) {
         self.seen.file = Afar::new(fd).ok();
     }
 
-    /// Progress that has not been sent yet.
+    /// Takes the progress that has not been sent yet.
     pub fn progress(&mut self) -> Option<FromNode> {
         let said = self.seen.news();
         let is_asking = self.seen.lanes.values().any(|(_, told)| matches!(told, Some((.., true))));

@@ -7,7 +7,7 @@ use dc_model::cluster::node::FromNode;
 use dc_model::wire::ToStarter;
 
 impl<C: Channel> Job<C> {
-    /// The worker thread has opened the job, or failed.
+    /// Handles the result of opening the job in a worker thread.
     pub fn on_opened(&mut self, opened: Result<u64, Refusal>, now_ns: u64, wants: &mut Vec<Want>) {
         let State::Opening(pending) = &mut self.state else { return };
         match opened {
@@ -25,7 +25,7 @@ impl<C: Channel> Job<C> {
         }
     }
 
-    /// The connection to the starter was made, or failed.
+    /// Handles the result of connecting to the starter.
     pub fn on_reached(
         &mut self,
         reached: Result<C, ConnectError>,
@@ -79,8 +79,8 @@ impl<C: Channel> Job<C> {
         }
     }
 
-    /// The connection to dcsched is lost: orders that have not reached the starter are dropped. Otherwise
-    /// they could run later, after dcsched was told that they do not.
+    /// Handles a lost connection to dcsched: drops orders that have not reached the starter. Otherwise they could run
+    /// after this node has reported that they do not.
     pub fn on_link_lost(&mut self) {
         if let State::Opening(pending) | State::Reaching { pending, .. } | State::Asking { pending, .. } =
             &mut self.state
@@ -97,12 +97,12 @@ impl<C: Channel> Job<C> {
         wants: &mut Vec<Want>,
     ) {
         if matches!((&self.state, lost), (State::Asking { .. }, Lost::Refused(_))) {
-            // It is of another release and will never accept this dcd.
+            // The starter is of another release and will never accept this dcd.
             wants.push(Want::Log(format!("{lost}: killing the starter and its ranks")));
             return self.clean_up(true, wants);
         }
         if self.job_dir.is_other_users() && self.closing.is_none() {
-            // Whether it is alive is found out outside the loop, by reconnecting.
+            // Reconnecting, outside the loop, shows whether the starter is alive.
             wants.push(Want::Log(format!("{lost}")));
             let (pending, since_ns) = match std::mem::replace(&mut self.state, State::Gone) {
                 State::Asking { pending, since_ns, .. } => (pending, since_ns),
@@ -133,7 +133,7 @@ impl<C: Channel> Job<C> {
     }
 }
 
-/// Cuts a text to the longest that a message may carry.
+/// Truncates a text to the longest that a message may carry.
 fn cut(mut text: String) -> String {
     let mut end = text.len().min(4096);
     while !text.is_char_boundary(end) {

@@ -8,7 +8,7 @@ use dc_model::wire::{FromStarter, KnownPhase, StarterState, ToStarter};
 use dc_model::{CpuSet, Outcome};
 
 impl<C: Channel> Job<C> {
-    /// Decoded orders from dcsched.
+    /// Handles decoded orders from dcsched.
     pub fn on_orders(&mut self, orders: Vec<ToStarter>, allowed: &CpuSet, wants: &mut Vec<Want>) {
         for order in orders {
             if let Some(launch) = orders::outside(&order, allowed) {
@@ -42,7 +42,7 @@ impl<C: Channel> Job<C> {
         }
     }
 
-    /// Input from the attached command. Dropped unless the rank has asked for it.
+    /// Forwards input from the attached command. Input that the rank has not requested is dropped.
     pub fn on_input(&mut self, input: &ToStarter) {
         let ToStarter::Input { subtask, attempt, at, .. } = input else { return };
         let State::Serving { control } = &mut self.state else { return };
@@ -89,7 +89,7 @@ impl<C: Channel> Job<C> {
         }
     }
 
-    /// dcsched has answered a heartbeat.
+    /// Handles dcsched's answer to a heartbeat.
     pub fn on_answered(&mut self, number: u64) {
         if self.reconciled_by.is_some_and(|first| first <= number)
             && let State::Serving { control } = &mut self.state
@@ -148,8 +148,7 @@ impl<C: Channel> Job<C> {
         match (state.job, pending.hello.take()) {
             (None, Some(hello)) => control.send(&ToStarter::Hello(hello)),
             (Some(_), _) => {}
-            // A dcd that was killed started it without giving it a job. dcsched will order again what it
-            // needs.
+            // A dcd that was then killed started this starter without a job. dcsched will repeat the orders it needs.
             (None, None) => {
                 control.send(&ToStarter::Close);
                 self.closing =
