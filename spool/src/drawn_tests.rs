@@ -1,4 +1,4 @@
-//! Test helpers that extract the hex dumps and tables of docs/spool-format.md. Each follows an HTML comment that names
+//! Test helpers that extract the hex dumps and tables of docs/formats/spool-format.md. Each follows an HTML comment that names
 //! it.
 
 const PAGE: &str = include_str!("../../docs/formats/spool-format.md");

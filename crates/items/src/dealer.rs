@@ -1,5 +1,5 @@
 //! Dispatches items on one node: requests them from dcrun's dispatcher, divides them among the node's workers by
-//! measured time, and isolates items that kill a worker (docs/item-states.md).
+//! measured time, and isolates items that kill a worker (docs/design/item-states.md).
 
 use crate::answers::{Wrong, take_answers};
 use crate::frame::{self, Buffer, Frame, INNER_BYTES_MAX, Malformed, put};

@@ -1,5 +1,5 @@
 //! dcrun's item dispatcher: holds each item until it is answered, sends nodes as many as they request, and puts the
-//! answers in order (docs/item-states.md).
+//! answers in order (docs/design/item-states.md).
 
 use crate::frame::{self, Buffer, Frame, INNER_BYTES_MAX, put};
 use crate::input::Piece;

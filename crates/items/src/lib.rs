@@ -1,6 +1,6 @@
 //! The logic of `dcrun --items`, without I/O. The [`dispatcher`] in dcrun sends batches of items to nodes on request,
 //! and puts the answers in order. The [`node_dispatcher`] on each node divides them among its workers. Both are state
-//! machines (docs/item-states.md) that work on whole buffers: nothing is allocated per item.
+//! machines (docs/design/item-states.md) that work on whole buffers: nothing is allocated per item.
 
 mod answers;
 pub mod dealer;

@@ -1,4 +1,4 @@
-//! The format of the answer log (docs/item-log.md), and an index of which segment answers which items.
+//! The format of the answer log (docs/formats/item-log.md), and an index of which segment answers which items.
 
 use crate::run::Run;
 use std::collections::BTreeMap;

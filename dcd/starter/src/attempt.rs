@@ -1,5 +1,5 @@
 //! The state machine of an attempt: states, events and resulting actions. The starter carries out the actions. The
-//! transition table is in docs/starter-states.md, and a test compares the two.
+//! transition table is in docs/design/starter-states.md, and a test compares the two.
 
 use super::named_enum::named_enum;
 

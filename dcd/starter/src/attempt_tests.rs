@@ -1,4 +1,4 @@
-//! Checks that the attempt state machine matches the table in docs/starter-states.md exactly.
+//! Checks that the attempt state machine matches the table in docs/design/starter-states.md exactly.
 
 use super::*;
 

@@ -107,7 +107,7 @@ fn try_main(began: Instant, overlap: Overlap) -> Result<u8, Error> {
     start(task, &sched, session, &mut machine).or_else(|error| runs_already(error, continues))
 }
 
-/// Chooses the back end, and runs the task there.
+/// Chooses the back end and runs the task on it.
 fn start(task: Task, sched: &Sched, session: Session<'_>, machine: &mut Machine) -> Result<u8, Error> {
     let at = session.at;
     let lasting = |option| {
@@ -168,7 +168,7 @@ fn start(task: Task, sched: &Sched, session: Session<'_>, machine: &mut Machine)
     }
 }
 
-/// Prepares this process to run ranks.
+/// Prepares this process to run ranks on this machine.
 fn here<'a>(session: Session<'a>, machine: &Machine) -> Result<Session<'a>, SetupError> {
     machine.must_be_here()?;
     let session = with_events(session)?;
@@ -176,17 +176,17 @@ fn here<'a>(session: Session<'a>, machine: &Machine) -> Result<Session<'a>, Setu
     Ok(session)
 }
 
-/// Prints clap's message, and gives dc's exit status for it.
+/// Prints clap's message and returns dc's exit status for it.
 fn tell_usage(error: &clap::Error) -> u8 {
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
-            // Help does not fail because nobody reads it.
+            // A closed stdout is not an error for `--help`.
             let _ = error.print();
             exit::OK
         }
         _ => {
             let text = error.render().to_string();
-            // Its first paragraph says what is wrong; the usage would be longer than that.
+            // Print only clap's first paragraph, which names the error, and omit the long usage text.
             let what: Vec<&str> = text.lines().map(str::trim).take_while(|line| !line.is_empty()).collect();
             let what =
                 what.join(" ").replace("the following required arguments were not provided:", "also needed:");
@@ -209,7 +209,7 @@ fn tell_usage(error: &clap::Error) -> u8 {
     }
 }
 
-/// Opens the stream of JSON events.
+/// Opens the `--json` event stream.
 fn with_events(session: Session<'_>) -> Result<Session<'_>, SetupError> {
     let events = match &session.view.json {
         None => Events::None,
@@ -224,7 +224,7 @@ fn with_events(session: Session<'_>) -> Result<Session<'_>, SetupError> {
     Ok(Session { events, ..session })
 }
 
-/// With `--continue` the status says that the job is still running.
+/// With `--continue`, turns the error that the job is still running into its own exit status.
 fn runs_already(error: Error, continues: bool) -> Result<u8, Error> {
     match &error {
         Error::Setup(running) if continues && running.is_job_running() => {

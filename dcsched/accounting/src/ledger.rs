@@ -1,5 +1,5 @@
 //! Adds up the usage of jobs from the journal's records. The ledger does no I/O, and a replay ends in the same state
-//! wherever the journal was cut. See the table in docs/books.md.
+//! wherever the journal was cut. See the table in docs/design/accounting.md.
 
 use crate::note::{Clock, Note, Used};
 use dc_model::cluster::books::{Entry, NOT_ENDED};

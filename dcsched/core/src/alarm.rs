@@ -1,4 +1,4 @@
-//! Decides when alarms are raised and cleared, and in which order they are reported. docs/alarm-states.md has the state
+//! Decides when alarms are raised and cleared, and in which order they are reported. docs/design/alarm-states.md has the state
 //! table.
 
 use dc_model::Tick;

@@ -1,5 +1,5 @@
 //! Decides how a run uses the time just before its limit, when a later run will resume the job. The rules are in
-//! docs/job-states.md. All times are in ns.
+//! docs/design/job-states.md. All times are in ns.
 
 use dc_model::{Rank, Tick};
 use std::collections::BTreeMap;

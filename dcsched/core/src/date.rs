@@ -1,5 +1,5 @@
 //! Decides which host's wall clock to trust. A clock is represented by its offset from the scheduler's monotonic time
-//! axis, so setting a clock shows as a changed offset. docs/time-states.md has the table.
+//! axis, so setting a clock shows as a changed offset. docs/design/time-states.md has the table.
 
 /// Clocks that differ by no more than this agree.
 pub const TOLERANCE_NS: u64 = 30_000_000_000;

@@ -2,7 +2,7 @@
 //! ranks; once all have, each node gets all parts.
 //!
 //! Fences are not journalled. A node without a reply repeats its part; the other nodes are then asked for theirs, and
-//! the exchange completes again (docs/starter-states.md). Large replies are sent in pieces by [`LargeFenceReplies`].
+//! the exchange completes again (docs/design/starter-states.md). Large replies are sent in pieces by [`LargeFenceReplies`].
 
 use super::long_answers::{LongAnswers, PIECE_BYTES};
 use super::{Daemon, clock};

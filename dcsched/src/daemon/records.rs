@@ -1,4 +1,4 @@
-//! Encodes the scheduler's decisions as journal records, each a type and a payload (docs/journal-format.md). A
+//! Encodes the scheduler's decisions as journal records, each a type and a payload (docs/formats/journal-format.md). A
 //! submission too long for one record is split into pieces, which count only once the last is written.
 
 use dc_model::cluster::{ClusterRecord, StopNote};

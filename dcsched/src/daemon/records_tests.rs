@@ -128,7 +128,7 @@ fn spaced(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().join(" ")
 }
 
-/// Reads the `TYPE: bytes` lines from docs/journal-format.md.
+/// Reads the `TYPE: bytes` lines from docs/formats/journal-format.md.
 fn drawn() -> Vec<String> {
     let page = include_str!("../../../docs/formats/journal-format.md");
     let from = page.split("<!-- scheduler's records, held to the code by a test -->").nth(1).unwrap();

@@ -1,4 +1,4 @@
-//! Checkpoints: a kernel's memory at a step, one file per attempt and step, in `ckpt/`; docs/spool-format.md has the
+//! Checkpoints: a kernel's memory at a step, one file per attempt and step, in `ckpt/`; docs/formats/spool-format.md has the
 //! format. Only [`CheckpointStore::prune`] removes any, and only the starter calls it.
 
 mod choose;

@@ -1,5 +1,5 @@
 //! The self-description of a grid result: variables with names, attributes, extra axes and a missing value. Such a
-//! result has the layout `bytes` and starts with its description; docs/spool-format.md has the format.
+//! result has the layout `bytes` and starts with its description; docs/formats/spool-format.md has the format.
 
 use super::{Dtype, Head, Layout};
 use dc_domain::netcdf::Attribute;

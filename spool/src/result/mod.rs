@@ -1,4 +1,4 @@
-//! Results: an attempt's output, one file per attempt, in `result/`; docs/spool-format.md has the format. The journal
+//! Results: an attempt's output, one file per attempt, in `result/`; docs/formats/spool-format.md has the format. The journal
 //! alone decides which of them count.
 
 mod description;

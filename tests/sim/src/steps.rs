@@ -11,7 +11,7 @@ use dc_model::{Attempt, Record, SubtaskId};
 use dcsched::sim::Random;
 use dcsched_core::job::Need;
 
-/// The limit on reruns of a script, as in docs/cluster-states.md.
+/// The limit on reruns of a script, as in docs/design/cluster-states.md.
 const RERUNS_MAX: u32 = 8;
 
 /// Creates a random step for this run of a script, whose variables name `nodes`.

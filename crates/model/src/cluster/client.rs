@@ -95,7 +95,7 @@ pub enum WhichJob {
     Uuid(JobUuid),
 }
 
-/// A job's record, encoded: the spool's number for its kind, and its payload (docs/spool-format.md).
+/// A job's record, encoded: the spool's number for its kind, and its payload (docs/formats/spool-format.md).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RecordBytes {
     pub kind: u16,

@@ -1,4 +1,4 @@
-//! dcd's decisions: registration, the lease, and the state of each job (docs/node-states.md). Times are arguments, in
+//! dcd's decisions: registration, the lease, and the state of each job (docs/design/node-states.md). Times are arguments, in
 //! ns of CLOCK_BOOTTIME, and I/O goes through an [`AgentHost`], so the cluster simulator runs this code too.
 
 mod host;

@@ -1,5 +1,5 @@
 //! The file in which a starter saves the unacknowledged end reports of scripts, so that they survive its death and a
-//! reboot. docs/node-states.md has the format.
+//! reboot. docs/design/node-states.md has the format.
 
 use super::JobDir;
 use dc_model::wire::{FrameBuffer, FromStarter};

@@ -1,6 +1,6 @@
 //! Exec sessions in a running job: `dcctl stacks` and `dcrun --overlap`. For each the starter launches a helper process
 //! and passes it the connection. As the starter's child the helper has the job's user and limits, ends with the job,
-//! and may attach to the ranks where Yama restricts ptrace (`host/src/launch/child.rs`).
+//! and may attach to the ranks where Yama restricts ptrace (`crates/host/src/launch/child.rs`).
 //!
 //! On a cluster node dcd supplies the connection. On a single machine the starter listens on an abstract socket named
 //! after the job, which leaves no file behind.

@@ -1,5 +1,5 @@
-//! The run of a job: one loop over a back end, which is this machine (`local/`) or a scheduler (`remote/`). The back
-//! end gets the job's records to the front, which shows them; signals, deadlines, the merge and the end are handled here.
+//! dcrun's event loop, over a back end: this machine or a cluster. The back end passes the job's records to the
+//! reporter; signals, deadlines, the merge and the shutdown are handled here.
 
 mod backend;
 mod learn;
@@ -34,7 +34,7 @@ use std::os::fd::AsFd;
 use std::path::PathBuf;
 use std::time::Instant;
 
-/// What this dcrun has, whatever job it runs.
+/// The state of this dcrun process that does not depend on the job.
 pub struct Session<'a> {
     pub view: View,
     pub events: Events,
@@ -43,19 +43,19 @@ pub struct Session<'a> {
     pub began: Instant,
 }
 
-/// A job at the beginning of a run.
+/// Everything needed to start a run of a job.
 pub struct Start {
     pub prepared: Prepared,
     pub replica: Replica,
     /// Subtasks that can run at once.
     pub slots: u32,
-    /// The first message to its starters: a merge command is started with its contents.
+    /// The first message to the job's starters. A merge command gets the same environment.
     pub hello: Hello,
-    /// Its own directory, with a journal.
+    /// The job's own directory, with a journal.
     pub directory: Option<PathBuf>,
-    /// In a cluster: its number, and the scheduler's address.
+    /// In a cluster: the job id and the scheduler's address.
     pub at_scheduler: Option<(u64, String)>,
-    /// Whether its checkpoints and results outlast this run.
+    /// Whether the job's checkpoints and results outlast this run.
     pub is_resumable: bool,
 }
 
@@ -90,10 +90,10 @@ pub fn announce(prepared: &Prepared, view: &View, is_resumable: bool) {
     late.iter().for_each(|text| words::say(text));
 }
 
-/// Runs a job to its end on the back end that `make` gives; returns dcrun's exit status.
+/// Runs a job to its end on the back end that `make` creates. Returns dcrun's exit status.
 ///
 /// # Errors
-/// When there are no threads or descriptors to be had.
+/// If a thread or descriptor cannot be created.
 pub fn run<B: Backend>(
     session: Session<'_>,
     start: Start,
@@ -189,7 +189,7 @@ impl<B: Backend> Run<B> {
         let _ = poll(&mut fds, PollTimeout::from(u16::try_from(wait_ms).unwrap_or(u16::MAX)));
     }
 
-    /// Handles what other threads have sent; gives the end of a merge, if that is among it.
+    /// Handles messages from other threads. Returns the merge's outcome, if it is among them.
     fn on_notices(&mut self) -> Option<MergeEnd> {
         let (mut notices, mut merged) = (Vec::new(), None);
         self.backend.front().mailbox.drain(&mut notices);

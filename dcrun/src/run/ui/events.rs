@@ -1,4 +1,4 @@
-//! dcrun's `--json` events, one object per line. This file defines all events and fields; see docs/json-events.md.
+//! dcrun's `--json` events, one object per line. This file defines all events and fields; see docs/formats/json-events.md.
 
 use dc_model::{Block, CpuSet, Outcome, Restart};
 use serde::Serialize;

@@ -1,5 +1,5 @@
 //! Keeps the journal's time axis continuous over a reboot or a fail-over. The new host's time of day only estimates how
-//! long no scheduler ran; the uptime of a node that stayed up measures it. docs/time-states.md has the table.
+//! long no scheduler ran; the uptime of a node that stayed up measures it. docs/design/time-states.md has the table.
 
 use super::durable::Durable;
 use super::{Action, Cluster, NodeId, Registration};

@@ -1,4 +1,4 @@
-//! Tests of hold, release, update and requeue, checked against docs/cluster-states.md.
+//! Tests of hold, release, update and requeue, checked against docs/design/cluster-states.md.
 
 use super::super::tests::{SECOND, World, table};
 use crate::cluster::{Event, JobId};

@@ -1,5 +1,5 @@
 //! Time that a job has lost to a fault: its node was down, or none of its attempts ran afterwards. That time counts
-//! neither against the time limit nor as usage. docs/time-states.md has the tables.
+//! neither against the time limit nor as usage. docs/design/time-states.md has the tables.
 
 use super::limits::Load;
 use super::outage::DEFERRAL_NS;

@@ -1,5 +1,5 @@
 //! Licenses, counted for the whole cluster. Their use is derived from the runs of jobs (`JobLoad`), so every kind of
-//! end releases them. A pending job claims them against the jobs after it in the same pass. docs/cluster-states.md has
+//! end releases them. A pending job claims them against the jobs after it in the same pass. docs/design/cluster-states.md has
 //! the table.
 
 use super::gate::{Barred, Gate};

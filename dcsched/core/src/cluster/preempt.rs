@@ -1,5 +1,5 @@
 //! Preemption in progress. A pending job has a *claim* on cores of some nodes; its *victims* are asked to checkpoint,
-//! and then stopped. `victims.rs` chooses them. docs/preemption-states.md has the table.
+//! and then stopped. `victims.rs` chooses them. docs/design/preemption-states.md has the table.
 //!
 //! Only the stop of a victim is journalled. A restarted scheduler has no claims, and chooses anew.
 
@@ -294,7 +294,7 @@ impl Cluster {
         }
     }
 
-    /// Advances each victim by the table in docs/preemption-states.md.
+    /// Advances each victim by the table in docs/design/preemption-states.md.
     pub(super) fn want_victims(&mut self, now: Tick, out: &mut Vec<Action>) {
         self.is_dirty |= self.preemption.due.take_if(|due| *due <= now).is_some();
         if !self.is_dirty || self.preemption.victims.is_empty() && self.preemption.withdrawn.is_empty() {

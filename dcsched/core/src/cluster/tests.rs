@@ -624,7 +624,7 @@ fn a_node_of_an_older_state_has_no_home_yet() {
     assert!(!world.register_as("a", 1, Incarnation { boot: [1; 16], start: 8, home: [8; 16] }, 0));
 }
 
-/// Parses a table of docs/cluster-states.md, keyed by its first column. `first_event` is the heading of its second
+/// Parses a table of docs/design/cluster-states.md, keyed by its first column. `first_event` is the heading of its second
 /// column.
 pub(super) fn table(first_event: &str) -> BTreeMap<String, BTreeMap<String, String>> {
     let page = include_str!("../../../../docs/design/cluster-states.md");

@@ -1,6 +1,6 @@
 //! Jobs that may not have cores yet, because they wait for other jobs, for a start time, or for their release. Such
 //! jobs stay out of the queue until all their conditions are met; a job whose dependency can never be met ends, with
-//! the reason. A job waits only for jobs with lower numbers, so two never wait for each other. docs/cluster-states.md
+//! the reason. A job waits only for jobs with lower numbers, so two never wait for each other. docs/design/cluster-states.md
 //! has the table.
 
 use super::{Action, Cluster, JobId};

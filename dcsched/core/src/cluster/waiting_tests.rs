@@ -1,4 +1,4 @@
-//! Tests of job dependencies, checked against docs/cluster-states.md.
+//! Tests of job dependencies, checked against docs/design/cluster-states.md.
 
 use super::super::tests::{SECOND, World, spec, table};
 use crate::cluster::{Config, Event, JobId};

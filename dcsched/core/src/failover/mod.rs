@@ -1,5 +1,5 @@
 //! Fail-over: the rules by which several schedulers share one log and elect a leader. The log's store only needs
-//! compare-and-swap. States and rules are in docs/failover-states.md.
+//! compare-and-swap. States and rules are in docs/design/failover-states.md.
 
 mod leader;
 mod retention;

@@ -1,4 +1,4 @@
-//! Tests the rows of the tables in docs/failover-states.md.
+//! Tests the rows of the tables in docs/design/failover-states.md.
 
 use super::*;
 

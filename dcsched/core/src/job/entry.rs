@@ -18,7 +18,7 @@ pub enum Phase {
 }
 
 impl Phase {
-    /// All phases, in the order of docs/job-states.md.
+    /// All phases, in the order of docs/design/job-states.md.
     pub const ALL: [Self; 7] = [
         Self::Waiting,
         Self::Granted,

@@ -1,5 +1,5 @@
 //! Protects output files from reruns. An MPI program that does not use dc would restart from its beginning and
-//! overwrite its files. Its job fails instead, unless the attempt is known to have written none. docs/job-states.md has
+//! overwrite its files. Its job fails instead, unless the attempt is known to have written none. docs/design/job-states.md has
 //! the table.
 
 use super::on::{End, SIGTERM};

@@ -1,5 +1,5 @@
 //! Raises the memory or time of a subtask that had too little, and adapts the requests of later subtasks to what
-//! earlier ones used. docs/job-states.md has the table.
+//! earlier ones used. docs/design/job-states.md has the table.
 
 use super::sizes::{scaled, scaled_bytes};
 use super::{Action, Job, gang_lists, restart};

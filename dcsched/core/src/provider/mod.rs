@@ -1,5 +1,5 @@
 //! Nodes on demand: decides when to request nodes from another batch system, and when to return them. A *loan* is one
-//! job in that system. States and rules are in docs/provider-states.md. Nothing here is durable: after a restart the
+//! job in that system. States and rules are in docs/design/provider-states.md. Nothing here is durable: after a restart the
 //! loans are those that the other system lists.
 
 mod demand;

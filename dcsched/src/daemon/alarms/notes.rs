@@ -1,4 +1,4 @@
-//! The durable state of alarms, in journal records and snapshots (docs/alarm-states.md).
+//! The durable state of alarms, in journal records and snapshots (docs/design/alarm-states.md).
 
 use dc_model::codec::{DecodeError, Layout, Reader, Writer};
 use dc_model::stored::Stored;

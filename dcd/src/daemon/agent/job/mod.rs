@@ -1,4 +1,4 @@
-//! One job on this node: its directory and its starter. Implements the state table of docs/node-states.md. Actions for
+//! One job on this node: its directory and its starter. Implements the state table of docs/design/node-states.md. Actions for
 //! the caller are returned as [`NodeJobAction`]s.
 
 mod end;

@@ -1,4 +1,4 @@
-//! The role of a dcrun for its job, which decides whether the job ends when dcrun does (docs/cluster-states.md).
+//! The role of a dcrun for its job, which decides whether the job ends when dcrun does (docs/design/cluster-states.md).
 
 use crate::signals::Wish;
 use nix::libc::{SIGCONT, SIGHUP, SIGTERM};
