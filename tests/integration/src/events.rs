@@ -5,7 +5,7 @@ use serde_json::Value;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The events in a text, one per line; each has a version and a kind.
+/// Parses one event per line, and asserts that each has a version and a kind.
 #[must_use]
 pub fn parse(text: &str) -> Vec<Value> {
     let read = |line: &str| {
@@ -16,7 +16,7 @@ pub fn parse(text: &str) -> Vec<Value> {
     text.lines().map(read).collect()
 }
 
-/// The one event of this kind.
+/// Returns the event of this kind, and asserts that there is exactly one.
 #[must_use]
 pub fn only<'a>(events: &'a [Value], kind: &str) -> &'a Value {
     let found: Vec<_> = events.iter().filter(|event| event["event"] == kind).collect();
@@ -30,7 +30,7 @@ pub struct Events {
 }
 
 impl Events {
-    /// The file need not exist yet.
+    /// Creates a reader for a file that need not exist yet.
     #[must_use]
     pub fn of(path: impl AsRef<Path>) -> Self {
         Self { path: path.as_ref().to_owned() }

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::Instant;
 
-/// The script's answer to a message.
+/// The scripted scheduler's reply to one client message.
 #[derive(Default)]
 pub struct Answer {
     say: Vec<ToClient>,
@@ -27,25 +27,25 @@ impl Answer {
         self.say.push(message);
     }
 
-    /// Closes the connection after the messages of this answer.
+    /// Closes the connection after the messages of this reply.
     pub fn hang_up(&mut self) {
         self.hang_up = true;
     }
 
-    /// As [`Answer::hang_up`], with the last words of a scheduler that is stopped.
+    /// Like [`ScriptedReply::hang_up`], but first sends the close message of a scheduler that shuts down.
     pub fn say_goodbye(&mut self) {
         (self.hang_up, self.says_goodbye) = (true, true);
     }
 }
 
-/// The scheduler's thread; dropping this ends it.
+/// A scripted scheduler running in a thread. Dropping it stops the thread.
 pub struct FakeScheduler {
     path: PathBuf,
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
-/// A job that was submitted.
+/// The decoded contents of a `Submit` message.
 pub struct Submitted {
     pub key: [u8; 16],
     pub record: JobRecord,
@@ -59,7 +59,7 @@ impl FakeScheduler {
         Self::start_with(dir, vec![node(1), node(2)], script)
     }
 
-    /// As [`FakeScheduler::start`], with these nodes.
+    /// Like [`FakeScheduler::start`], but reports the given nodes.
     pub fn start_with(
         dir: &Path,
         nodes: Vec<NodeRow>,
@@ -149,7 +149,7 @@ fn serve(
     }
 }
 
-/// A node of four cores.
+/// Returns the row of a node with four cores.
 #[must_use]
 pub fn node(number: u32) -> NodeRow {
     NodeRow {
@@ -169,14 +169,14 @@ pub fn submitted(message: &FromClient) -> Submitted {
     Submitted { key: *key, record, wants: (**wants).clone() }
 }
 
-/// The answer to a submission: job 7.
+/// Builds the reply that accepts a submission as job 7.
 #[must_use]
 pub fn accepted(message: &FromClient) -> ToClient {
     let FromClient::Submit { request, .. } = message else { panic!("no submission: {message:?}") };
     ToClient::Accepted { request: *request, id: 7, uuid: submitted(message).record.uuid }
 }
 
-/// The answer to a request to follow job 7, the job's UUID, and the sequence number to continue after.
+/// Returns the reply to a request to attach to job 7, the job's UUID, and the sequence number to resume after.
 #[must_use]
 pub fn attached(message: &FromClient) -> (ToClient, JobUuid, u64) {
     let FromClient::Attach { request, job: WhichJob::Uuid(uuid), after } = message else {
@@ -193,7 +193,7 @@ pub fn attached(message: &FromClient) -> (ToClient, JobUuid, u64) {
     (answer, *uuid, *after)
 }
 
-/// Journal records as the scheduler sends them to followers.
+/// Builds the message in which the scheduler sends journal records to subscribers.
 #[must_use]
 pub fn records(job: JobUuid, first_seq: u64, records: &[Record], durable_seq: u64) -> ToClient {
     let records = records.iter().map(|record| {

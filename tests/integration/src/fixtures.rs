@@ -6,19 +6,19 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::SystemTime;
 
-/// A kernel of `fixtures/` that does not use dc's library.
+/// Compiles a kernel of `fixtures/` that does not use dc's library, and returns its path.
 #[must_use]
 pub fn fixture(name: &str) -> PathBuf {
     compile(name, &[])
 }
 
-/// A kernel of `fixtures/` linked with dc's C library.
+/// Compiles a kernel of `fixtures/`, links it with dc's C library, and returns its path.
 #[must_use]
 pub fn linked_fixture(name: &str) -> PathBuf {
     compile(name, &[built("libdcspool.a")])
 }
 
-/// A library of `fixtures/` for LD_PRELOAD.
+/// Compiles a shared library of `fixtures/` for LD_PRELOAD, and returns its path.
 #[must_use]
 pub fn library_fixture(name: &str) -> PathBuf {
     compile_by("gcc", name, &format!("{name}.so"), &[])
@@ -30,26 +30,26 @@ pub fn include() -> PathBuf {
     root().join("spool/capi/include")
 }
 
-/// A kernel of `fixtures/` that is an MPI program linked with dc's C library, compiled by this `mpicc`;
-/// `None`, reported as a skip, if that is not installed.
+/// Compiles an MPI kernel of `fixtures/` with this `mpicc` and links it with dc's C library. Reports a skip and returns
+/// `None` if the compiler is not installed.
 #[must_use]
 pub fn mpi_fixture(name: &str, mpicc: &str) -> Option<PathBuf> {
     let is_there = Command::new(mpicc).arg("-show").output().is_ok_and(|output| output.status.success());
     if !is_there {
         dc_kit::skip!("{mpicc} is not installed");
     }
-    // A path is PREFIX/bin/mpicc.
+    // If `mpicc` is a path, it has the form PREFIX/bin/mpicc.
     let mpi = mpicc.rsplit('/').nth(2).unwrap_or(mpicc);
     is_there.then(|| compile_by(mpicc, name, &format!("{name}-{mpi}"), &[built("libdcspool.a")]))
 }
 
-/// The Python of `PATH`; or the system's, for which `tools/deps` installs numpy, if only that has numpy.
+/// Returns the Python in `PATH`, or the system's if only that has numpy (`tools/deps` installs numpy there).
 #[must_use]
 pub fn python() -> &'static str {
     python_with("numpy")
 }
 
-/// The same for other modules, with commas between.
+/// Returns a Python interpreter that has these modules, separated by commas.
 #[must_use]
 pub fn python_with(modules: &str) -> &'static str {
     let import = format!("import {modules}");

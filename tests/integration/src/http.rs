@@ -1,4 +1,4 @@
-//! A client of dcweb that sends exactly what it is given, on a connection for each request.
+//! An HTTP client for dcweb that sends requests verbatim, each on a new connection.
 
 use serde_json::Value;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 
 pub struct Answer {
     pub status: u16,
-    /// In lower case.
+    /// Status line and headers, in lower case.
     pub head: String,
     pub body: Vec<u8>,
 }
@@ -19,7 +19,7 @@ impl Answer {
     }
 }
 
-/// `line`: method and path. Each header ends with CR LF.
+/// Sends one request and reads the response. `line` is the method and path. Each header ends with CR LF.
 pub fn exchange(mut stream: impl Read + Write, line: &str, headers: &str, body: &str) -> io::Result<Answer> {
     let request = format!(
         "{line} HTTP/1.1\r\n{headers}Connection: close\r\nContent-Length: {}\r\n\r\n{body}",
@@ -36,7 +36,7 @@ pub fn exchange(mut stream: impl Read + Write, line: &str, headers: &str, body: 
     Ok(Answer { status, head, body: bytes.split_off(end + 4) })
 }
 
-/// A dcweb on loopback; it is killed when dropped, if it was started here.
+/// A dcweb server on loopback. If the test started it, it is killed on drop.
 pub struct Web {
     pub address: String,
     pub token: String,
@@ -44,7 +44,7 @@ pub struct Web {
 }
 
 impl Web {
-    /// From a line that has the link.
+    /// Parses the address and token from a line that contains dcweb's link.
     #[must_use]
     pub fn at(line: &str) -> Option<Self> {
         let (address, rest) = line.split_once("http://")?.1.split_once('/')?;
@@ -65,7 +65,7 @@ impl Web {
         Ok(web)
     }
 
-    /// Host, token and content type.
+    /// Returns the headers for host, token and content type.
     #[must_use]
     pub fn headers(&self) -> String {
         format!("Host: {}\r\nX-DC-Token: {}\r\nContent-Type: application/json\r\n", self.address, self.token)
@@ -77,7 +77,7 @@ impl Web {
         exchange(stream, line, headers, body)
     }
 
-    /// A route below `api/v1/`.
+    /// Sends a request to a route below `api/v1/`.
     pub fn ask(&self, method: &str, route: &str, body: &str) -> io::Result<Answer> {
         self.send(&format!("{method} /api/v1/{route}"), &self.headers(), body)
     }

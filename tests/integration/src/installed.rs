@@ -1,4 +1,4 @@
-//! An installation as `make install` makes it, in a test's home, and the manual pages' examples, run there.
+//! Runs `make install` into a test's home directory, and runs the manual pages' examples there.
 
 use crate::commands::{directory, root};
 use crate::run::{Ask, Finished};
@@ -7,9 +7,9 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-/// Commands below `~/.local`, and a working directory.
+/// An installation of dc below `~/.local`, with a working directory.
 pub struct Installed {
-    /// The home, and the processes started in it.
+    /// The test's home directory and the processes started in it.
     pub place: Scratch,
     pub dir: PathBuf,
 }
@@ -28,7 +28,7 @@ impl Installed {
         Self { place, dir }
     }
 
-    /// A shell command run here. It finds the installed commands, not those of the source tree.
+    /// Builds a shell command that finds the installed commands, not those of the source tree.
     #[must_use]
     pub fn sh(&self, line: &str) -> Ask {
         let built = directory();
@@ -44,7 +44,7 @@ impl Installed {
         self.sh(line).run().ends_with(0)
     }
 
-    /// Writes a file shown in a page; one that begins with `#!` becomes executable.
+    /// Writes a file shown in a manual page. A file that starts with `#!` is made executable.
     pub fn write(&self, name: &str, text: &str) {
         let path = self.dir.join(name);
         fs::write(&path, text).unwrap();
@@ -52,7 +52,7 @@ impl Installed {
         fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
     }
 
-    /// The content of a file here.
+    /// Reads a file in the working directory.
     #[must_use]
     pub fn read(&self, name: &str) -> String {
         fs::read_to_string(self.dir.join(name)).unwrap_or_else(|e| panic!("{name}: {e}"))
@@ -67,7 +67,7 @@ impl Default for Installed {
 
 /// A literal block of a manual page.
 pub struct Block {
-    /// The file named last before the block.
+    /// The last file name that the page mentions before the block.
     pub file: String,
     pub text: String,
 }
@@ -81,7 +81,7 @@ impl Block {
     }
 }
 
-/// The literal blocks of a section of a page, or of the whole page.
+/// Returns the literal blocks of one section of a manual page, or of the whole page.
 #[must_use]
 pub fn blocks(page: &str, chapter: Option<&str>) -> Vec<Block> {
     let text = fs::read_to_string(root().join("man").join(page)).unwrap();

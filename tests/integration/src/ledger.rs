@@ -1,5 +1,5 @@
-//! The log that the kernel `fixtures/ledger.c` writes, and what must hold whatever has failed: at most one
-//! attempt of a subtask at a time, no CPU assigned twice, every subtask's result once and correct.
+//! Reads the log of the kernel `fixtures/ledger.c` and checks the invariants that must survive any fault: at most one
+//! attempt of a subtask at a time, no CPU assigned twice, and each subtask's result present once and correct.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -10,7 +10,7 @@ pub struct Ledger {
     dir: PathBuf,
 }
 
-/// One process of the kernel, that is an attempt, as it logged itself.
+/// One attempt (one process of the kernel), as it logged itself.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Entry {
     pub job: String,
@@ -18,24 +18,24 @@ pub struct Entry {
     pub attempt: u32,
     pub host: String,
     pub pid: i32,
-    /// When it began, on CLOCK_BOOTTIME.
+    /// Start time of the attempt, on CLOCK_BOOTTIME.
     pub start_ns: u64,
-    /// When it last logged that it was alive. It lived at least this long.
+    /// Time of the attempt's last logged heartbeat. The attempt lived at least this long.
     pub alive_ns: u64,
-    /// The step that it restarted from.
+    /// The step that the attempt restarted from.
     pub from: u64,
-    /// CPUs assigned to it, from DC_CPUS.
+    /// CPUs assigned to the attempt, from DC_CPUS.
     pub cpus: BTreeSet<u32>,
-    /// CPUs that it was bound to.
+    /// CPUs that the process was actually bound to.
     pub bound: BTreeSet<u32>,
-    /// The digest of the result it handed over, if any.
+    /// Digest of the result that the attempt delivered, if any.
     pub digest: Option<String>,
-    /// Whether it ran to its end.
+    /// Whether the attempt ran to completion.
     pub has_ended: bool,
 }
 
 impl Ledger {
-    /// Uses this directory, and creates it if missing.
+    /// Opens the ledger in this directory, creating the directory if needed.
     #[must_use]
     pub fn new(dir: impl AsRef<Path>) -> Self {
         fs::create_dir_all(dir.as_ref()).unwrap();
@@ -48,7 +48,7 @@ impl Ledger {
         &self.dir
     }
 
-    /// The fields of the lines so far that begin with `word`.
+    /// Returns the `key=value` fields of each logged line that starts with `word`.
     #[must_use]
     pub fn lines(&self, word: &str) -> Vec<BTreeMap<String, String>> {
         let text = String::from_utf8_lossy(&fs::read(self.dir.join("book")).unwrap_or_default()).into_owned();
@@ -59,7 +59,7 @@ impl Ledger {
         ours.map(|line| line.split(' ').filter_map(field).collect()).collect()
     }
 
-    /// All attempts so far, in the order of their starts.
+    /// Returns all logged attempts, sorted by start time.
     #[must_use]
     pub fn entries(&self) -> Vec<Entry> {
         type Key = (String, String, String);
@@ -100,15 +100,15 @@ impl Ledger {
         entries
     }
 
-    /// All violations in the log, one per line. CPUs are checked where the kernel was assigned some.
+    /// Returns one message per violated invariant. CPUs are checked only for attempts that were assigned some.
     #[must_use]
     pub fn wrongs(&self) -> Vec<String> {
         wrongs(&self.entries())
     }
 
-    /// As [`Ledger::wrongs`], for hosts that were paused: attempts begun on such a host before the given time
-    /// (on CLOCK_BOOTTIME) count as ended then. They may run again for an instant before they are killed;
-    /// their results no longer count.
+    /// Like [`Ledger::violations`], but allows for paused hosts: an attempt started on such a host before the given
+    /// time (CLOCK_BOOTTIME) counts as ended then. Such attempts may run again for an instant before they are killed,
+    /// and their results are ignored.
     #[must_use]
     pub fn wrongs_but(&self, still: &[(&str, u64)]) -> Vec<String> {
         let mut entries = self.entries();
@@ -136,7 +136,7 @@ impl Ledger {
         assert!(wrongs.is_empty(), "{}", wrongs.join("\n"));
     }
 
-    /// A list of `subtasks` subtasks, in the format of `--subtasks`.
+    /// Returns a list of `subtasks` subtasks in the format of `--subtasks`.
     #[must_use]
     pub fn list(subtasks: u32) -> String {
         (0..subtasks).map(|subtask| format!("s{subtask} 1\n")).collect()
@@ -153,7 +153,7 @@ impl Ledger {
         format!("{chain:016x}")
     }
 
-    /// All errors in a merged file of `subtasks` results, one per line; `steps` gives each subtask's steps.
+    /// Returns one message per error in a merged file of `subtasks` results. `steps` returns a subtask's step count.
     #[must_use]
     pub fn wrongs_of_merged(text: &str, subtasks: u32, steps: impl Fn(u32) -> u64) -> Vec<String> {
         let lines: Vec<&str> = text.lines().collect();
@@ -171,7 +171,7 @@ impl Ledger {
     }
 }
 
-/// All violations among these attempts.
+/// Returns one message per invariant that these attempts violate.
 #[must_use]
 pub fn wrongs(entries: &[Entry]) -> Vec<String> {
     let mut wrongs = Vec::new();
@@ -193,7 +193,7 @@ pub fn wrongs(entries: &[Entry]) -> Vec<String> {
         {
             wrongs.push(format!("two results: {other} and {digest} of {}", named(one)));
         }
-        // Entries are sorted by start: these began while this one was alive.
+        // Entries are sorted by start time, so these attempts started while this one was alive.
         for other in entries[at + 1..].iter().take_while(|other| other.start_ns < one.alive_ns) {
             if (&one.job, one.subtask) == (&other.job, other.subtask) {
                 wrongs.push(format!("two attempts at once: {} and {}", named(one), named(other)));

@@ -1,6 +1,5 @@
-//! Shared parts of the end-to-end tests: the built commands, a directory for each test, processes with a
-//! deadline that can be inspected while they run. Nothing here knows dc's internals, only what a user sees,
-//! and /proc.
+//! Harness of the end-to-end tests: the built commands, a directory for each test, and processes with a deadline that
+//! can be inspected while they run. The harness uses only what a user sees, and /proc.
 
 pub mod cluster;
 pub mod events;

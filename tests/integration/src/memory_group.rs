@@ -14,7 +14,7 @@ pub struct MemoryGroup {
 }
 
 impl MemoryGroup {
-    /// Creates a group with this memory limit; the error says why that is impossible.
+    /// Creates a cgroup with this memory limit. The error explains why that is impossible here.
     pub fn new(name: &str, bytes: u64) -> Result<Self, String> {
         if !nix::unistd::geteuid().is_root() {
             return Err("needs root, to make a control group".to_owned());
@@ -25,7 +25,7 @@ impl MemoryGroup {
                 continue;
             }
             let group = Self { path };
-            // On a system with both cgroup versions the top may be a plain directory.
+            // On a system with both cgroup versions, the root may be a plain directory.
             if !group.path.join(limit).exists() {
                 continue;
             }
@@ -42,7 +42,7 @@ impl MemoryGroup {
         Err("no control group for memory can be made here".to_owned())
     }
 
-    /// The file to which a process writes its id to enter the group.
+    /// Path of `cgroup.procs`, to which a process writes its pid to enter the cgroup.
     #[must_use]
     pub fn processes(&self) -> PathBuf {
         self.path.join("cgroup.procs")

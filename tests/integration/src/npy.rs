@@ -1,8 +1,8 @@
-//! A separate reader of numpy's files, so that dc's output is not checked by dc's own code.
+//! An independent reader of numpy's .npy files, so that dc's output is not checked by dc's own code.
 
 use std::path::Path;
 
-/// An array of two dimensions.
+/// A two-dimensional array read from a .npy file.
 pub struct Npy {
     /// The type as numpy writes it, such as `<f8`.
     pub descr: String,
@@ -11,10 +11,10 @@ pub struct Npy {
     pub values: Vec<f64>,
 }
 
-/// Reads a file.
+/// Reads a .npy file with a two-dimensional array.
 ///
 /// # Panics
-/// If it is not a valid file of this kind, to the last byte.
+/// If the file is malformed or has the wrong length.
 #[must_use]
 pub fn read(path: &Path) -> Npy {
     let bytes = std::fs::read(path).unwrap_or_else(|e| panic!("{}: {e}", path.display()));

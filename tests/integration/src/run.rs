@@ -1,5 +1,5 @@
-//! A command that a test runs: prepared, running, finished. It ends before its deadline, or is killed and the
-//! test fails with all its output; it never outlives the test.
+//! Builds, runs and checks a command of a test. A command that misses its deadline is killed, and the test fails with
+//! all its output. No command outlives its test.
 
 use crate::process;
 use crate::stream::Stream;
@@ -14,14 +14,14 @@ use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
-/// A command to run.
+/// Builder for a command that a test runs on this machine.
 pub struct Ask {
     /// For settings that have no method here.
     pub command: Command,
 }
 
 impl Ask {
-    /// The program without arguments. It gets a process group of its own.
+    /// Creates a command without arguments, in a process group of its own.
     #[must_use]
     pub fn new(program: impl AsRef<OsStr>) -> Self {
         let mut command = Command::new(program);
@@ -42,7 +42,7 @@ impl Ask {
         self
     }
 
-    /// Adds a kernel that is a script: `-- sh -c SCRIPT sh`.
+    /// Appends a shell script as the kernel: `-- sh -c SCRIPT sh`.
     #[must_use]
     pub fn script(self, script: &str) -> Self {
         self.words("-- sh -c").arg(script).arg("sh")
@@ -70,13 +70,13 @@ impl Ask {
         Running { child, stdout, stderr, shown }
     }
 
-    /// Runs it to its end.
+    /// Runs the command to completion.
     #[must_use]
     pub fn run(self) -> Finished {
         self.start().finish()
     }
 
-    /// Runs it to its end with these bytes as its standard input.
+    /// Runs the command to completion with these bytes as its standard input.
     #[must_use]
     pub fn run_with(mut self, input: &[u8]) -> Finished {
         use std::io::Write;
@@ -91,15 +91,15 @@ impl Ask {
 
 pub struct Running {
     child: Child,
-    /// Its standard output so far.
+    /// Standard output collected so far.
     pub stdout: Stream,
-    /// Its standard error so far.
+    /// Standard error collected so far.
     pub stderr: Stream,
     shown: String,
 }
 
 impl Running {
-    /// Its process id, which is also its process group.
+    /// The command's pid, which is also its process group id.
     #[must_use]
     pub fn pid(&self) -> i32 {
         self.child.id() as i32
@@ -109,34 +109,34 @@ impl Running {
         assert!(process::signal(self.pid(), signal), "{} has ended already\n{}", self.shown, self.said());
     }
 
-    /// Waits for a whole line on its standard error that contains `part`.
+    /// Waits for a complete line on standard error that contains `part`.
     pub fn says(&self, part: &str) -> String {
         self.stderr
             .line(part)
             .unwrap_or_else(|| panic!("{} never said {part:?}\n{}", self.shown, self.said()))
     }
 
-    /// Waits for a whole line on its standard output that contains `part`.
+    /// Waits for a complete line on standard output that contains `part`.
     pub fn prints(&self, part: &str) -> String {
         self.stdout
             .line(part)
             .unwrap_or_else(|| panic!("{} never printed {part:?}\n{}", self.shown, self.said()))
     }
 
-    /// Waits until it has a child called `name`; returns that.
+    /// Waits for a child process named `name`, and returns it.
     #[must_use]
     pub fn child_called(&self, name: &str) -> process::Process {
         let found = within(DEADLINE, || process::children(self.pid()).into_iter().find(|p| p.name == name));
         found.unwrap_or_else(|| panic!("{} has no child {name}\n{}", self.shown, self.said()))
     }
 
-    /// Waits for its end, and for the end of its output.
+    /// Waits until the command has exited and its output streams are closed.
     #[must_use]
     pub fn finish(self) -> Finished {
         self.finish_within(DEADLINE)
     }
 
-    /// As [`Running::finish`], with another deadline.
+    /// Like [`RunningCommand::finish`], with a custom deadline.
     #[must_use]
     pub fn finish_within(mut self, limit: Duration) -> Finished {
         let Some(status) = self.ended_within(limit) else {
@@ -158,13 +158,13 @@ impl Running {
         self.said()
     }
 
-    /// Kills it as [`Running::kill`] does, once `point` has returned.
+    /// Calls `point`, then kills the process like [`RunningCommand::kill`].
     pub fn kill_when(self, point: impl FnOnce()) -> String {
         point();
         self.kill()
     }
 
-    /// Its output so far, for failure messages.
+    /// Formats the output so far, for failure messages.
     #[must_use]
     pub fn said(&self) -> String {
         format!(
@@ -198,12 +198,10 @@ impl Drop for Running {
     }
 }
 
-/// A command that has ended.
+/// Exit status and output of a command that has ended.
 pub struct Finished {
     status: ExitStatus,
-    /// All of its standard output.
     pub stdout: Vec<u8>,
-    /// All of its standard error.
     pub stderr: Vec<u8>,
     shown: String,
 }
@@ -215,14 +213,14 @@ impl Finished {
         self.status.code().unwrap_or_else(|| 128 + self.status.signal().unwrap())
     }
 
-    /// Asserts that it ended with this status.
+    /// Asserts that the command exited with this status.
     #[track_caller]
     pub fn ends_with(self, code: i32) -> Self {
         assert!(self.code() == code, "status {} and not {code}: {self}", self.code());
         self
     }
 
-    /// Asserts that its standard error contains all these parts, in any order.
+    /// Asserts that standard error contains all these substrings, in any order.
     #[track_caller]
     pub fn says(self, parts: &[&str]) -> Self {
         for part in parts {
@@ -231,7 +229,7 @@ impl Finished {
         self
     }
 
-    /// Asserts that one line of its standard error contains all these parts.
+    /// Asserts that a single line of standard error contains all these substrings.
     #[track_caller]
     pub fn says_in_a_line(self, parts: &[&str]) -> Self {
         let err = self.err();
@@ -240,19 +238,17 @@ impl Finished {
         self
     }
 
-    /// Its standard output, as text.
     #[must_use]
     pub fn out(&self) -> String {
         String::from_utf8_lossy(&self.stdout).into_owned()
     }
 
-    /// Its standard error, as text.
     #[must_use]
     pub fn err(&self) -> String {
         String::from_utf8_lossy(&self.stderr).into_owned()
     }
 
-    /// The lines of its standard output, sorted.
+    /// Returns the lines of standard output, sorted.
     #[must_use]
     pub fn sorted(&self) -> Vec<String> {
         let mut lines: Vec<_> = self.out().lines().map(str::to_owned).collect();
@@ -268,7 +264,7 @@ impl fmt::Display for Finished {
     }
 }
 
-/// Output for failure messages: only both ends of a long text.
+/// Formats output for a failure message, keeping only both ends of a long text.
 fn shown(bytes: &[u8]) -> String {
     const SHOWN_MAX: usize = 6000;
     let text = String::from_utf8_lossy(bytes).into_owned();

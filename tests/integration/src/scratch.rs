@@ -30,7 +30,7 @@ impl Scratch {
         Self { dir }
     }
 
-    /// A path in the directory where commands run.
+    /// Returns a path in the working directory of the test's commands.
     #[must_use]
     pub fn path(&self, name: impl AsRef<Path>) -> PathBuf {
         self.dir.path().join("work").join(name)
@@ -55,7 +55,7 @@ impl Scratch {
         self.dir.path().join("state")
     }
 
-    /// The file in which kernels log what they do, one line each time.
+    /// Path of the file to which kernels append one line per action.
     #[must_use]
     pub fn log_path(&self) -> PathBuf {
         self.dir.path().join("log")
@@ -70,13 +70,13 @@ impl Scratch {
         whole.map(|line| line.split_whitespace().map(str::to_owned).collect()).collect()
     }
 
-    /// The logged lines that begin with `word`.
+    /// Returns the logged lines that start with `word`.
     #[must_use]
     pub fn noted(&self, word: &str) -> Vec<Vec<String>> {
         self.log().into_iter().filter(|line| line.first().is_some_and(|first| first == word)).collect()
     }
 
-    /// Waits until `count` lines that begin with `word` are logged, and returns them.
+    /// Waits until `count` logged lines start with `word`, and returns them.
     #[must_use]
     pub fn notes(&self, word: &str, count: usize) -> Vec<Vec<String>> {
         let enough = || Some(self.noted(word)).filter(|lines| lines.len() >= count);
@@ -86,7 +86,8 @@ impl Scratch {
         }
     }
 
-    /// A command that runs here, with this directory's home, state, log and the built commands only.
+    /// Builds a command that runs in this directory, isolated to its home, state and log, with the built commands in
+    /// `PATH`.
     #[must_use]
     pub fn ask(&self, program: impl AsRef<std::ffi::OsStr>) -> Ask {
         let mut ask = Ask::new(program).dir(self.path(""));
@@ -108,43 +109,43 @@ impl Scratch {
             .env("NOTES", self.log_path())
     }
 
-    /// `dcrun` with the words of `line`.
+    /// Builds a `dcrun` command with the words of `line` as arguments.
     #[must_use]
     pub fn dcrun(&self, line: &str) -> Ask {
         self.ask(built("dcrun")).words(line)
     }
 
-    /// `dcspool` with the words of `line`.
+    /// Builds a `dcspool` command with the words of `line` as arguments.
     #[must_use]
     pub fn dcspool(&self, line: &str) -> Ask {
         self.ask(built("dcspool")).words(line)
     }
 
-    /// Running processes that were started here.
+    /// Returns the running processes that were started in this test directory.
     #[must_use]
     pub fn alive(&self) -> Vec<Process> {
         process::tagged("XDG_STATE_HOME", self.state())
     }
 
-    /// Waits until no process started here runs any more.
+    /// Waits until all processes started in this test directory have exited.
     #[track_caller]
     pub fn nothing_runs(&self) {
         let found = within(DEADLINE, || self.alive().is_empty().then_some(()));
         assert!(found.is_some(), "still running: {:?}", self.alive());
     }
 
-    /// Jobs that are kept in the state directory.
+    /// Returns the job directories in the state directory.
     #[must_use]
     pub fn jobs(&self) -> Vec<PathBuf> {
         let entries = fs::read_dir(self.state().join("dc")).into_iter().flatten().map(|e| e.unwrap().path());
-        // Learned costs and the list of jobs are no jobs, and stay.
+        // The learned costs and the job list are not jobs, and are meant to remain.
         let is_job = |path: &PathBuf| !path.ends_with("cost") && !path.ends_with("jobs");
         let mut jobs: Vec<_> = entries.filter(is_job).collect();
         jobs.sort();
         jobs
     }
 
-    /// Waits for the one job in the state directory.
+    /// Waits for a job directory to appear in the state directory, and returns it.
     #[must_use]
     pub fn job(&self) -> PathBuf {
         until("a job in the state directory", || self.jobs().into_iter().find(|job| job.join("job").exists()))

@@ -10,13 +10,13 @@ pub struct Shown {
 }
 
 impl Shown {
-    /// By rank, from labelled output.
+    /// Parses a command's labelled output into one environment per rank.
     #[must_use]
     pub fn by_rank(finished: &Finished) -> BTreeMap<u32, Self> {
         Self::by_rank_in(&finished.out())
     }
 
-    /// By rank, from labelled text.
+    /// Parses labelled text into one environment per rank.
     #[must_use]
     pub fn by_rank_in(text: &str) -> BTreeMap<u32, Self> {
         let mut ranks = BTreeMap::<u32, Self>::new();
@@ -28,12 +28,12 @@ impl Shown {
         ranks
     }
 
-    /// The rest of each line that begins with `word `.
+    /// Returns the rest of each line that starts with `word `.
     pub fn all<'a>(&'a self, word: &'a str) -> impl Iterator<Item = &'a str> {
         self.lines.iter().filter_map(move |line| line.strip_prefix(word)?.strip_prefix(' '))
     }
 
-    /// The rest of the only such line.
+    /// Returns the rest of the line that starts with `word `, and asserts that there is exactly one.
     #[must_use]
     pub fn only<'a>(&'a self, word: &'a str) -> &'a str {
         let found: Vec<_> = self.all(word).collect();
@@ -46,14 +46,14 @@ impl Shown {
         self.all("env").find_map(|variable| variable.strip_prefix(name)?.strip_prefix('='))
     }
 
-    /// CPUs it may run on.
+    /// CPUs that the rank may run on.
     #[must_use]
     pub fn cpus(&self) -> Vec<u32> {
         self.only("cpus").split(' ').map(|cpu| cpu.parse().unwrap()).collect()
     }
 }
 
-/// The CPUs in a list such as `0-3,8`.
+/// Parses a CPU list such as `0-3,8`.
 #[must_use]
 pub fn cpu_list(text: &str) -> Vec<u32> {
     let number = |text: &str| text.parse::<u32>().unwrap_or_else(|e| panic!("{text:?}: {e}"));

@@ -1,5 +1,5 @@
-//! One site under either batch system, with Slurm's commands on PATH: the login host n1 and three nodes of four cores,
-//! of which n4 has two GPUs; three partitions; one license. Mail is appended to the file `mailbox`.
+//! The same test site under Slurm or dc, with Slurm's commands in `PATH`: the login host n1, three nodes of four cores
+//! (n4 has two GPUs), three partitions and one license. Mail is appended to the file `mailbox`.
 
 use crate::hosts::{Net, Order};
 use crate::slurm::{By, Slurm};
@@ -41,7 +41,7 @@ nodes = "n4"
 name = "matlab"
 count = 1
 "#;
-/// A mail command in the directory `slurm`.
+/// A mail program, installed in the directory `slurm`, that appends its arguments to `mailbox`.
 const MAIL: &str = "#!/bin/sh\necho \"$*\" >>\"${0%/*}/../mailbox\"\n";
 
 pub enum Site {
@@ -50,14 +50,14 @@ pub enum Site {
 }
 
 impl Site {
-    /// Prints why, if there can be none.
+    /// Starts the site under Slurm. Reports a skip and returns `None` if that is impossible.
     #[must_use]
     pub fn slurm(what: &str) -> Option<Self> {
         let files = [("gres.conf", GRES_CONF), ("mail", MAIL)];
         Slurm::start_with(what, By::Parents, 3, SLURM_CONF, &files).map(|slurm| Self::Slurm(Box::new(slurm)))
     }
 
-    /// Prints why, if there can be none.
+    /// Starts the site under dc. Reports a skip and returns `None` if that is impossible.
     #[must_use]
     pub fn dc(what: &str) -> Option<Self> {
         let plan = Plan { first_node: 1, tables: DC_TABLES.to_owned(), ..Plan::new(4, 4).lease_ms(30_000) };
@@ -79,7 +79,7 @@ impl Site {
         }
     }
 
-    /// A bash script on the login host, in the shared directory, which is the home directory too.
+    /// Builds a bash command on the login host. It runs in the shared directory, which is also the home directory.
     pub fn sh(&self, script: &str) -> Order<'_> {
         match self {
             Self::Slurm(slurm) => slurm.sh(script),

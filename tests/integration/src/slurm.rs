@@ -1,4 +1,4 @@
-//! A real Slurm on hosts of one machine.
+//! Runs a real Slurm cluster on virtual hosts of one machine.
 
 use crate::hosts::{Inside, Net, Order};
 use crate::{commands, root, until};
@@ -7,30 +7,32 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// A Slurm cluster on the hosts of a net, the first of which is the login host; its daemons are stopped when this is dropped.
+/// A Slurm cluster on virtual hosts, the first of which is the login host. Dropping it stops its daemons.
 pub struct Slurm {
     _daemons: Vec<Inside>,
     conf: PathBuf,
     pub net: Net,
 }
 
-/// How Slurm follows a job's processes, and keeps them on its cores.
+/// How Slurm tracks a job's processes and confines them to its cores.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum By {
-    /// By their parents; nothing confines them.
+    /// Tracks processes by parent pid, without confinement.
     Parents,
-    /// By control groups: whatever a script leaves is killed at once.
+    /// Tracks processes by cgroup: anything that a script leaves running is killed at once.
     Groups,
 }
 
 impl Slurm {
-    /// Nodes n2, n3 … of two cores, unless `more`, lines of slurm.conf, describes them. Prints why, if there can be none.
+    /// Starts Slurm with the nodes n2, n3 … of two cores, unless `more` (extra lines of slurm.conf) defines them.
+    /// Reports a skip and returns `None` if that is impossible.
     #[must_use]
     pub fn start(what: &str, by: By, nodes: usize, more: &str) -> Option<Self> {
         Self::start_with(what, by, nodes, more, &[])
     }
 
-    /// With these executable files beside slurm.conf, whose directory is `%d` in `more`.
+    /// Like [`SlurmCluster::start`], and writes these executable files beside slurm.conf. `%d` in `more` stands for
+    /// that directory.
     #[must_use]
     pub fn start_with(what: &str, by: By, nodes: usize, more: &str, files: &[(&str, &str)]) -> Option<Self> {
         let is_there = |program: &str| {
@@ -100,7 +102,7 @@ impl Slurm {
         self.until("test $(scontrol ping | grep -c 'is UP') = 2");
     }
 
-    /// A script on the login host, in the shared directory, which is the home directory too.
+    /// Builds a bash command on the login host. It runs in the shared directory, which is also the home directory.
     pub fn sh(&self, script: &str) -> Order<'_> {
         let (shared, path) =
             (self.net.shared(), format!("{}:/usr/bin:/bin", commands::directory().display()));
@@ -112,7 +114,7 @@ impl Slurm {
             .env("SOURCE", root())
     }
 
-    /// The output of a script that must succeed.
+    /// Runs a script that must succeed, and returns its output.
     #[track_caller]
     pub fn run(&self, script: &str) -> String {
         self.sh(script).run().ends_with(0).out
@@ -150,7 +152,7 @@ impl Slurm {
         (state.trim().to_owned(), self.run(&format!("cat {job}.out")))
     }
 
-    /// The output of a job that must succeed.
+    /// Waits for a job that must succeed, and returns its output.
     #[track_caller]
     pub fn output_of(&self, job: &str) -> String {
         let (state, out) = self.end_of(job);
@@ -158,7 +160,7 @@ impl Slurm {
         out
     }
 
-    /// No process, file or control group of dc is left on any host.
+    /// Asserts that no process, file or cgroup of dc is left on any host.
     #[track_caller]
     pub fn is_clean(&self) {
         for host in self.net.hosts().iter().filter(|host| host.is_on()) {

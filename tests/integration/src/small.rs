@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Output, Stdio};
 use tempfile::TempDir;
 
-/// A cluster of one user, without a network.
+/// A single-user cluster whose daemons all run on this host, without a network.
 pub struct Small {
     dir: TempDir,
     daemons: Vec<(String, Child)>,
@@ -65,12 +65,12 @@ impl Small {
         fs::write(self.path("dc.toml"), text).unwrap();
     }
 
-    /// The path of a file in its directory.
+    /// Returns the path of a file in the cluster's directory.
     pub fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
-    /// A command with this cluster's configuration, run in its directory.
+    /// Builds a command that uses this cluster's configuration and runs in its directory.
     pub fn command(&self, name: &str, args: &[&str]) -> Command {
         let mut command = Command::new(built(name));
         for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("DC_")) {
@@ -88,19 +88,19 @@ impl Small {
         self.daemons.push((name.to_owned(), daemon));
     }
 
-    /// Runs a command to its end.
+    /// Runs a command to completion.
     pub fn run(&self, name: &str, args: &[&str]) -> Output {
         self.command(name, args).output().unwrap()
     }
 
-    /// Its exit status, standard output and standard error.
+    /// Runs a command, and returns its exit status, standard output and standard error.
     pub fn said(&self, name: &str, args: &[&str]) -> (i32, String, String) {
         let Output { status, stdout, stderr } = self.run(name, args);
         let text = |bytes| String::from_utf8(bytes).unwrap();
         (status.code().unwrap(), text(stdout), text(stderr))
     }
 
-    /// The rows of a command's JSON list.
+    /// Runs a command with `--json`, and returns the rows of its list `what`.
     pub fn rows(&self, name: &str, args: &[&str], what: &str) -> Vec<Value> {
         let (status, out, err) = self.said(name, &[args, &["--json"]].concat());
         assert_eq!((status, err.as_str()), (0, ""), "{name} {args:?}: {out}");
@@ -109,7 +109,7 @@ impl Small {
         document[what].as_array().unwrap().clone()
     }
 
-    /// Starts a job of `count` subtasks; returns its dcrun and its number. Its ranks end once `go` exists.
+    /// Starts a job of `count` subtasks, and returns its dcrun and job id. The ranks exit once the file `go` exists.
     pub fn job(&self, name: &str, count: u32) -> (Child, String) {
         let list: String = (1..=count).map(|n| format!("s{n} {}\n", n * 100)).collect();
         fs::write(self.path("subtasks"), list).unwrap();
@@ -124,7 +124,7 @@ impl Small {
         (child, id)
     }
 
-    /// Waits until two ranks of a job compute; returns their subtasks.
+    /// Waits until two ranks of a job are computing, and returns their subtasks.
     pub fn two_compute(&self, id: &str) -> Vec<Value> {
         until("two ranks", || {
             let rows = self.rows("dcqueue", &["-s", id, "-t", "computing"], "subtasks");

@@ -15,11 +15,11 @@ pub enum Inject {
     Kill,
     /// The call fails once with this error, and is not executed.
     Fail(&'static str),
-    /// As `Fail`, for this call and all later ones.
+    /// Like `Fail`, but all later calls fail too.
     FailOn(&'static str),
 }
 
-/// Whether strace is installed and may trace; prints a message if not.
+/// Returns whether strace is installed and may trace. Reports a skip if not.
 #[must_use]
 pub fn is_there(place: &Scratch) -> bool {
     let found = std::env::var_os("PATH")
@@ -37,7 +37,7 @@ pub fn ask(place: &Scratch, words: &[String], program: &Path) -> Ask {
     words.iter().fold(ask, |ask, word| ask.arg(word)).arg(program)
 }
 
-/// A script that runs `program` under strace the first time, and directly from then on.
+/// Writes a script that runs `program` under strace the first time, and directly afterwards.
 #[must_use]
 pub fn once(place: &Scratch, name: &str, words: &[String], program: &Path) -> PathBuf {
     let (words, program) = (words.join(" "), program.display());
@@ -49,23 +49,23 @@ pub fn once(place: &Scratch, name: &str, words: &[String], program: &Path) -> Pa
     )
 }
 
-/// A system call of a session, identified as strace does: by the calls of each name in each thread.
+/// A system call, identified as strace does: by its name and its count within its thread.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Call {
     name: String,
     nth: usize,
-    /// The calls of each name that its thread had made before.
+    /// Number of calls of each name that the thread made before this one.
     before: BTreeMap<String, usize>,
 }
 
-/// -D: the program keeps its parent; -b execve: programs that it executes are not traced.
+/// Returns strace's base arguments. `-D` keeps the program's parent; `-b execve` stops tracing at exec.
 fn tracing(out: &Path) -> Vec<String> {
     let mut words = ["-D", "-f", "-b", "execve", "-qq", "-o"].map(str::to_owned).to_vec();
     words.push(out.to_str().unwrap().to_owned());
     words
 }
 
-/// strace's arguments to inject the fault at this call.
+/// Returns strace's arguments that inject the fault at this call.
 fn words(call: &Call, names: &[&str], inject: &Inject) -> Vec<String> {
     let mut words = tracing(Path::new("/dev/null"));
     let mut add = |what: String| words.extend(["-e".to_owned(), format!("inject={what}")]);
@@ -80,8 +80,8 @@ fn words(call: &Call, names: &[&str], inject: &Inject) -> Vec<String> {
     words
 }
 
-/// The distinguishable calls in strace's output, each once; only those of `names`, unless that is empty.
-/// Excludes calls that a child also makes before its exec: they would fail in every child, retries included.
+/// Parses the distinct calls from strace's output, limited to `names` unless that is empty. Excludes calls that a child
+/// also makes before its exec: they would fail in every child, retries included.
 fn calls(written: &str, names: &[&str]) -> Vec<Call> {
     let children = children(written);
     let mut threads: BTreeMap<&str, BTreeMap<String, usize>> = BTreeMap::new();
@@ -110,7 +110,7 @@ fn calls(written: &str, names: &[&str]) -> Vec<Call> {
     calls
 }
 
-/// Created processes, without threads.
+/// Returns the pids of the child processes in strace's output, without threads.
 fn children(written: &str) -> BTreeSet<&str> {
     let (mut makes_thread, mut children) = (BTreeMap::new(), BTreeSet::new());
     for line in written.lines() {
@@ -131,22 +131,22 @@ fn children(written: &str) -> BTreeSet<&str> {
     children
 }
 
-/// The fault to inject into a session, and how often.
+/// A sweep that injects one fault at each selected system call of a scenario.
 #[derive(Clone, Debug)]
 pub struct Each<'a> {
-    /// The name under which the sessions are counted.
+    /// Name of the sweep in its printed summary.
     pub name: &'a str,
     pub inject: Inject,
-    /// Only calls of these names, separated by commas; empty for all.
+    /// Comma-separated names of the system calls to inject at; empty for all.
     pub calls: &'a str,
-    /// Every n-th call is disturbed, unless DC_EVERY is set.
+    /// The fault is injected at every n-th call. DC_EVERY overrides this.
     pub every: u64,
 }
 
 impl Each<'_> {
-    /// Runs `session` once to record its calls, then once for each selected call, beginning at a random one.
-    /// `session` gets strace's arguments and a description of the fault, and returns whether it had an
-    /// effect. Prints how many had.
+    /// Runs `session` once to record its calls, then once per selected call, from a random offset. `session` receives
+    /// strace's arguments and a description of the fault, and returns whether the fault had an effect. Prints how many
+    /// had.
     pub fn run(&self, mut session: impl FnMut(&[String], &str) -> bool) {
         let Self { name, inject, every, .. } = self;
         let names: Vec<&str> = self.calls.split(',').filter(|name| !name.is_empty()).collect();
@@ -166,7 +166,7 @@ impl Each<'_> {
                 println!("{what} took {:?}", began.elapsed());
             }
         }
-        // Some faults are tolerated, or their call does not occur again: of a few, all may be such.
+        // A fault may be tolerated, or its call may not recur. In a small sample that can be true of all.
         assert!(disturbed > 0 || taken.len() < 10, "{name}: none of {} calls did anything", taken.len());
         println!(
             "trust: {name} at a system call, every {every}. of {}, seed {}: {disturbed} runs",
@@ -191,7 +191,7 @@ mod tests {
         let call = |name: &str, nth| (name.to_owned(), nth);
         assert_eq!(named(&[]), [call("read", 1), call("write", 1), call("read", 2)]);
         assert_eq!(named(&["write"]), [call("write", 1)]);
-        // Whether 8 is a thread or a process decides whether its calls may be disturbed.
+        // Calls of pid 8 are candidates for injection if it is a thread, but not if it is a process.
         let made = |flags: &str| {
             format!("7 clone3({{flags={flags}}}, 88 <unfinished ...>\n{WRITTEN}7 <... clone3 resumed>) = 8\n")
         };

@@ -1,4 +1,4 @@
-//! The output of a process so far, readable while it still writes.
+//! Collects a process's output so that a test can read it while the process still runs.
 
 use crate::wait::DEADLINE;
 use std::io::Read;
@@ -11,14 +11,14 @@ struct State {
     ended: bool,
 }
 
-/// One stream, collected by a thread.
+/// One output stream of a process, collected by a thread.
 #[derive(Clone, Default)]
 pub struct Stream {
     state: Arc<(Mutex<State>, Condvar)>,
 }
 
 impl Stream {
-    /// A stream that has ended, without any data.
+    /// Returns an empty stream that is already closed.
     #[must_use]
     pub fn none() -> Self {
         let stream = Self::default();
@@ -26,7 +26,7 @@ impl Stream {
         stream
     }
 
-    /// Collects from `source` until its end.
+    /// Spawns a thread that reads `source` until end of file.
     #[must_use]
     pub fn collect(mut source: impl Read + Send + 'static) -> Self {
         let stream = Self::default();
@@ -63,7 +63,7 @@ impl Stream {
         String::from_utf8_lossy(&self.state.0.lock().unwrap().bytes).into_owned()
     }
 
-    /// Waits until `look` finds something in the output; `None` at the deadline or the stream's end.
+    /// Waits until `look` finds something in the output. Returns `None` at the deadline or at end of file.
     pub fn until<T>(&self, mut look: impl FnMut(&[u8]) -> Option<T>) -> Option<T> {
         let start = Instant::now();
         let (state, changed) = &*self.state;
@@ -80,7 +80,7 @@ impl Stream {
         }
     }
 
-    /// Waits for a whole line that contains `part`.
+    /// Waits for a complete line that contains `part`.
     pub fn line(&self, part: &str) -> Option<String> {
         self.until(|bytes| {
             let text = String::from_utf8_lossy(bytes);
@@ -89,7 +89,7 @@ impl Stream {
         })
     }
 
-    /// Waits for the end of the stream; false at the deadline.
+    /// Waits for end of file. Returns false at the deadline.
     pub fn ended(&self) -> bool {
         let start = Instant::now();
         let (state, changed) = &*self.state;

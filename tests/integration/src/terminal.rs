@@ -17,7 +17,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// A command with a terminal of its own.
+/// A command that runs on its own pseudo-terminal.
 pub struct Terminal {
     child: Child,
     keys: Option<File>,
@@ -26,7 +26,7 @@ pub struct Terminal {
     pub screen: Stream,
 }
 
-/// The command run through `setsid` with these options, as the leader of its own session.
+/// Wraps a command in `setsid` with these options, so that it leads its own session.
 #[must_use]
 pub fn in_own_session(ask: &Ask, words: &str) -> Ask {
     let mut command = Command::new("setsid");
@@ -90,7 +90,7 @@ impl Terminal {
         self.closed.store(true, Ordering::Release);
     }
 
-    /// Waits for its end; returns the exit status as a shell shows it.
+    /// Waits for the command to exit, and returns its status as a shell shows it.
     #[track_caller]
     pub fn status(&mut self) -> i32 {
         let ended = within(DEADLINE, || self.child.try_wait().unwrap());

@@ -1,34 +1,34 @@
-//! A time of day and a boot of its own for a real daemon, by a preloaded library. The machine's clock is not touched.
+//! Fakes the time of day and the boot id of a real daemon with a preloaded library. The machine's clock is not touched.
 
 use crate::fixtures::library_fixture;
 use std::fs;
 use std::path::PathBuf;
 
-/// A clock that is right until it is set.
+/// A daemon's time of day, which is correct until the test sets an offset.
 pub struct WrongClock {
     dir: PathBuf,
 }
 
 impl WrongClock {
-    /// The clock whose files are in this directory, which is made if it is missing.
+    /// Creates a clock whose control files are in this directory, creating the directory if needed.
     #[must_use]
     pub fn at(dir: PathBuf) -> Self {
         fs::create_dir_all(&dir).unwrap();
         Self { dir }
     }
 
-    /// The variables of a process that has this clock.
+    /// Returns the environment variables that make a process use this clock.
     #[must_use]
     pub fn env(&self) -> [(&'static str, PathBuf); 2] {
         [("LD_PRELOAD", library_fixture("wrong_clock")), ("WRONG_CLOCK", self.dir.clone())]
     }
 
-    /// Puts it so many seconds ahead of the true time, also for running processes. 0 corrects it.
+    /// Sets the clock this many seconds ahead of the true time, also for running processes. 0 resets it.
     pub fn set(&self, ahead_s: i64) {
         self.replace("ahead", &ahead_s.to_string());
     }
 
-    /// The next process that starts finds another boot ID, as after a reboot.
+    /// Changes the boot id that processes started later see, as a reboot does.
     pub fn reboot(&self) {
         self.replace("boot", &fs::read_to_string("/proc/sys/kernel/random/uuid").unwrap());
     }

@@ -40,7 +40,7 @@ enum BackEnd {
 
 const ALL: &[BackEnd] = &[BackEnd::Local, BackEnd::Cluster, BackEnd::Allocation];
 
-/// Runs a script; gives its output, and its events and files by name.
+/// Runs a script, and returns its output and, by name, its events and files.
 fn observe(back_end: BackEnd, cluster: &Small, script: &str) -> (String, BTreeMap<String, Vec<String>>) {
     let place = Scratch::new();
     let path = place.script("scenario", &format!("{PRELUDE}{script}"));

@@ -8,7 +8,7 @@ use std::fs;
 use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// Status, output and errors of a shell command in the cluster's directory, which is also its TMPDIR.
+/// Runs a shell command in the cluster's directory, which is also its TMPDIR. Returns status, stdout and stderr.
 fn shell(small: &Small, text: &str) -> (i32, String, String) {
     let path = format!("{}:/usr/bin:/bin", built("dcsched").parent().unwrap().display());
     let mut command = Command::new("timeout");
@@ -28,7 +28,7 @@ fn out(small: &Small, text: &str) -> String {
     out
 }
 
-/// The command fails in one line with these words, and neither adds nor removes a file.
+/// Asserts that the command fails with one line containing `words`, and neither adds nor removes a file.
 #[track_caller]
 fn refused(small: &Small, text: &str, words: &str) {
     let before = out(small, "find . | sort");
@@ -167,7 +167,7 @@ fn a_failed_backup_or_restore_leaves_nothing() {
     until_booked(&small, "1");
     out(&small, "dcsched backup saved");
     let good = fs::read(small.path("saved")).unwrap();
-    // Writes fail in the copy of the journal, in that of the books, and at the archive's end.
+    // Writes fail in the journal's copy, in the accounting database's copy, and at the archive's end.
     for (blocks, words) in [(1, "too large"), (16, "TMPDIR"), (good.len() / 512 - 1, "too large")] {
         refused(&small, &format!("ulimit -f {blocks}; dcsched backup saved"), words);
     }

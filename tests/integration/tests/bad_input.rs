@@ -153,7 +153,7 @@ fn options_that_do_not_go_together() {
 fn more_blocks_than_cells() {
     let place = Scratch::new();
     place.write("mask.pbm", "P1\n2 2\n1 1 1 0\n");
-    // Four lanes but only three cells: at most three blocks, and each cell once.
+    // Four ranks but only three cells: at most three blocks, and each cell once.
     let script = r#"echo "ran $DC_BLOCK" >>"$NOTES""#;
     place.dcrun("-n 4 --domain mask.pbm").script(script).run().ends_with(0);
     assert!((1..=3).contains(&place.noted("ran").len()), "{:?}", place.log());

@@ -18,7 +18,7 @@ fn ended(small: &Small, id: &str) -> Value {
     })
 }
 
-/// Submits; returns the job's number.
+/// Submits a job with dcbatch, and returns its id.
 fn submit(small: &Small, args: &[&str]) -> String {
     let (status, out, err) = small.said("dcbatch", &[&["--parsable"], args].concat());
     assert_eq!((status, err.as_str()), (0, ""), "{out}");
@@ -77,7 +77,7 @@ fn a_dcrun_in_a_task_of_several_nodes_has_its_nodes_and_ends_with_it() {
         })
     });
     assert!(fs::read_to_string(small.path("refused.1")).unwrap().contains("there are 2 nodes for this job"));
-    // The third task needs other nodes, which must not be booked for the second.
+    // The third task needs other nodes, which must not be reserved for the second.
     assert_eq!(small.said("dcctl", &["drain", "n4"]).0, 0);
     ["end.1", "end.3"].into_iter().for_each(|name| fs::write(small.path(name), "").unwrap());
     assert_eq!(ended(&small, &first)["status"], 137);
@@ -230,7 +230,7 @@ fn an_array_runs_each_task_with_its_index_and_its_file() {
     let nodes = "dcrun -q -n 4 printenv DC_NODEID | sort -u";
     submit(&small, &["-W", "-a", "1-2%2", "-n", "4", "-o", "all", "--wrap", nodes]);
     has_text(&small, "all", "0\n1\n0\n1\n");
-    // The second task begins after the time limit of the first.
+    // The second task starts after the time limit of the first.
     let late = format!("[ $DC_ARRAY_TASK_ID = 2 ] || {UNTIL_GO}; echo done");
     assert_eq!(
         small.said("dcbatch", &["-W", "-a", "1-2%1", "-t", "1s", "-o", "late%a", "--wrap", &late]).0,
@@ -266,7 +266,7 @@ fn tasks_keep_their_limit_and_are_cancelled_singly() {
     assert_eq!(waits.unwrap().wait().unwrap().code(), Some(125));
 }
 
-/// Passes a connection on to the scheduler. If `loses`, cuts it in the place of the answer to a submission.
+/// Forwards a connection to the scheduler. If `loses`, closes it instead of delivering the reply to a submission.
 fn forward(socket: &std::path::Path, mut client: &UnixStream, loses: bool) {
     const ACCEPTED: u8 = 0x60;
     let mut scheduler = &UnixStream::connect(socket).unwrap();

@@ -13,7 +13,7 @@ use std::process::Command;
 
 const WAITS: &str = "while [ ! -e go ]; do sleep 0.05; done";
 
-/// The output of a command that must succeed.
+/// Runs a command that must succeed, and returns its output.
 fn out(small: &Small, name: &str, args: &[&str]) -> String {
     let (status, out, err) = small.said(name, args);
     assert_eq!(status, 0, "{name} {args:?}: {err}");
@@ -253,7 +253,7 @@ fn dcrun_notifies_on_one_machine() {
     assert_eq!(fs::read_to_string(scratch.path("told")).unwrap(), " here failed 3\n");
 }
 
-/// Installs a table whose jobs run in the cluster's directory; gives status and messages.
+/// Installs a cron table whose jobs run in the cluster's directory. Returns dccron's status and messages.
 fn install(small: &Small, text: &str) -> (i32, String) {
     fs::write(small.path("table"), text).unwrap();
     let done = small.command("dccron", &["table"]).env("HOME", small.path("")).output().unwrap();

@@ -52,7 +52,7 @@ fn hosts_that_joined_work_together_until_they_are_trusted_no_more() {
         let ended = cluster.ask(2, "dcinfo").run();
         (ended.code != 0).then(|| assert!(ended.err.contains("does not accept this side's key"), "{ended:?}"))
     });
-    // So is a node, together with its ranks.
+    // A node whose key is removed is refused too, together with its ranks.
     let dcrun = cluster
         .ask(0, "dcrun")
         .words("-n 1 -w n2,n3 -- sh -c")

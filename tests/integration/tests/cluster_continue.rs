@@ -1,4 +1,4 @@
-//! `dcrun --continue` in a cluster: the job goes on from its directory, whatever has become of its last run.
+//! `dcrun --continue` in a cluster: the job resumes from its directory, however its last run ended.
 
 use dc_integration::hosts::Inside;
 use dc_integration::wait::until;

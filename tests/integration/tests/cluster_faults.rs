@@ -11,7 +11,7 @@ const LEASE_MS: u64 = 3000;
 /// How long a lost node's subtasks may wait beyond the lease, plus the delay of a busy test machine.
 const LOST_MAX: Duration = Duration::from_secs(5 + 5);
 
-/// Four hosts of four cores, all working on a job of some seconds.
+/// Starts four hosts of four cores, all working on a job of some seconds.
 fn four_at_work(what: &str) -> Option<(Cluster, Job, dc_integration::hosts::Inside)> {
     let cluster = Cluster::start(what, Plan::new(4, 4).lease_ms(LEASE_MS))?;
     let job = Job::new("job", 48, 200);
@@ -146,7 +146,7 @@ fn dcd_killed_and_started_again() {
     cluster.ends_clean();
 }
 
-/// Nothing can reach the starter any more: it kills its ranks by itself when the lease ends.
+/// With its dcd dead and the link cut, the starter kills its ranks itself when the lease expires.
 #[test]
 fn dcd_killed_for_good_and_the_link_cut() {
     let Some((mut cluster, job, dcrun)) = four_at_work("a dcd that is killed for good") else { return };

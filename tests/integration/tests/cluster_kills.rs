@@ -12,15 +12,15 @@ use dc_integration::{Cluster, Job, Plan};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-/// Commands running at the same time.
+/// Number of commands that run concurrently.
 const AT_ONCE: usize = 12;
-/// If no command ends for this long, something hangs.
+/// If no command ends for this long, the test counts as hung.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 /// The kind of a job, which determines how it must end.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Kind {
-    /// Results of four subtasks, merged.
+    /// Merges the results of four subtasks.
     Merged,
     /// Exits with this status.
     Status(i32),
@@ -35,7 +35,7 @@ struct Underway {
     /// The host that submits it.
     host: usize,
     is_detached: bool,
-    /// Its number, once `dcrun --detach` has printed it.
+    /// The job id, once `dcrun --detach` has printed it.
     id: Option<u64>,
     command: Inside,
 }
@@ -56,7 +56,8 @@ impl Underway {
         Self { job, kind, host, is_detached, id: None, command }
     }
 
-    /// The command has ended with this status: starts the job's next one; `None` if all is done and correct.
+    /// Handles the exit of the job's current command and starts the next one. Returns `None` once the job has ended
+    /// correctly.
     fn next(self, cluster: &Cluster, status: i32) -> Option<Self> {
         let said = || format!("{} {:?}: status {status}\n{}", self.job.name, self.kind, self.command.said());
         let out = self.command.out();
@@ -128,7 +129,7 @@ fn cancel(cluster: &Cluster, id: u64) -> Inside {
     cluster.ask(1, "dccancel").words(&id.to_string()).start()
 }
 
-/// All jobs: running and still to be submitted.
+/// The test's workload: the jobs in flight and those already submitted.
 struct Flow {
     random: Random,
     begun: BTreeMap<String, Kind>,

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::time::{Duration, Instant};
 
-/// Job numbers passed to one dccancel.
+/// Number of job ids passed to one dccancel.
 const CANCELLED_AT_ONCE: usize = 500;
 
 /// The expected status of the job with this number: every fourth is cancelled, every tenth fails.
@@ -114,7 +114,7 @@ fn thousands_of_jobs_wait_and_each_ends_as_it_must() {
 /// The first number printed: all lines have 11 bytes, and all differ.
 const FIRST_LINE: u64 = 1_000_000_000;
 
-/// From a node over the net to dcrun on another, whose reader starts late.
+/// Output flows from a node over the network to a dcrun on another host, whose reader starts late.
 #[test]
 fn a_flood_of_output_arrives_whole_and_holds_nobody_up() {
     let Some(cluster) = Cluster::start("a flood of output", Plan::new(4, 4)) else { return };

@@ -15,11 +15,11 @@ fn three(what: &str) -> Option<Cluster> {
     Cluster::start_daemons(what, Plan::new(3, 4).lease_ms(LEASE.as_millis() as u64))
 }
 
-/// Node n3 is declared lost after its lease has ended, and soon after that; the other nodes are not.
+/// Asserts that node n3, and no other, is declared lost soon after its lease has expired.
 fn is_lost_after_its_lease(cluster: &Cluster, since: Instant) {
     cluster.until_journaled(2, "node-lost");
     let took = since.elapsed();
-    // Its last lease began with a heartbeat up to a sixth of the lease earlier.
+    // The node's last lease started with a heartbeat up to a sixth of the lease earlier.
     assert!(took > LEASE / 6 * 4 && took < LEASE + MARGIN, "{took:?}");
     for other in [0, 1] {
         assert_eq!(cluster.journaled(other), ["node-seen", "node-home", "node-up"]);

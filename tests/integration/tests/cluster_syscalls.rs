@@ -39,13 +39,13 @@ struct Daemon<'a> {
 }
 
 impl<'a> Daemon<'a> {
-    /// Starts it, under strace with these arguments unless they are empty.
+    /// Starts the daemon, under strace with these arguments unless they are empty.
     fn start(place: &'a Scratch, program: &'a str, words: &'a str, strace: &[String]) -> Self {
         Self { place, program, words, child: spawn(place, program, words, strace), kills: 0 }
     }
 
-    /// Restarts it if it was killed, as a service manager does. It must not have ended otherwise, except
-    /// because the lock is in use: a child of the killed daemon holds it until its exec.
+    /// Restarts the daemon if it was killed, as a service manager does. Any other exit fails the test, unless the lock
+    /// was in use: a child of the killed daemon holds it until its exec.
     fn keep(&mut self) {
         let Some(status) = self.child.try_wait().unwrap() else { return };
         let is_held =
@@ -60,12 +60,12 @@ impl<'a> Daemon<'a> {
         self.kills += 1;
     }
 
-    /// Whether it answers. A dcsched that is shutting down has no nodes, so none are required.
+    /// Whether the daemon responds. A dcsched that is shutting down has no nodes, so none are required.
     fn is_there(&self) -> bool {
         if self.program == "dcd" { is_up(self.place) } else { nodes(self.place).code() == 0 }
     }
 
-    /// Stops it with SIGTERM; if it is killed meanwhile, restarts it and tries again.
+    /// Stops the daemon with SIGTERM. If it is killed meanwhile, restarts it and tries again.
     fn end(&mut self) {
         loop {
             process::signal(self.child.id() as i32, Signal::SIGTERM);
@@ -76,7 +76,7 @@ impl<'a> Daemon<'a> {
             let kills = self.kills;
             self.keep();
             assert!(self.kills > kills);
-            // It handles the signal only once it is running.
+            // The daemon handles SIGTERM only once it is running.
             until("a daemon", || self.is_there().then_some(()));
         }
     }
@@ -114,7 +114,7 @@ fn is_up(place: &Scratch) -> bool {
     nodes.code() == 0 && nodes.out().contains("n1")
 }
 
-/// The user's part of the session; its outcome must always be the same.
+/// Runs the user's commands of the session, whose outcome must always be the same.
 fn script(place: &Scratch) {
     let ask = |program: &str, words: &str| {
         place.ask(built(program)).env("DC_CONFIG", place.path("dc.toml")).words(words)

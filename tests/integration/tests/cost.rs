@@ -36,7 +36,7 @@ fn ns(event: &Value, field: &str) -> u64 {
     event[field].as_u64().unwrap_or_else(|| panic!("{field} of {event}"))
 }
 
-/// Equal subtasks teach seconds per subtask, a domain seconds per cell.
+/// Runs of equal subtasks measure seconds per subtask; runs over a domain measure seconds per cell.
 #[test]
 fn times_of_equal_subtasks_predict_no_cells() {
     let place = Scratch::new();
@@ -183,7 +183,7 @@ fn costs_are_never_in_a_jobs_way() {
     run(&place, "").ends_with(0);
     assert!(!only(&plan(&place, &[]), "plan")["predicted"].is_null());
 
-    // A file is where the directory should be.
+    // Put a file where the directory should be.
     fs::remove_dir_all(&costs).unwrap();
     fs::write(&costs, "").unwrap();
     let done = run(&place, "-v").ends_with(0);

@@ -5,7 +5,7 @@ use dc_integration::small::Small;
 use std::fs;
 use std::path::Path;
 
-/// Notes its block, fails on a checkpoint of another mask, and gives each of its cells the value 1.
+/// A kernel that logs its block, fails on a checkpoint of another mask, and writes 1 into each of its cells.
 const KERNEL: &str = r#"echo "$DC_BLOCK" >>ran
 test -z "$DC_RESTART_FROM" || exit 9
 echo state | dcspool save --step 1 || exit

@@ -34,7 +34,8 @@ fn of_file(file: &Path) -> Vec<Process> {
     process::all().into_iter().filter(is_it).collect()
 }
 
-/// Waits for all to end, up to a limit; returns the fewest seen: a process that forks is two for a moment.
+/// Waits a limited time for all these processes to end. Returns the smallest set seen, because a forking process counts
+/// twice for a moment.
 fn left(file: &Path) -> Vec<Process> {
     let mut least = of_file(file);
     wait::within(Duration::from_secs(5), || {
@@ -84,7 +85,7 @@ fn begin(end: End, group: &str) -> Round {
     Round { place, file, run, started }
 }
 
-/// One round; returns how many processes had escaped, and how many were left at once and after a resume.
+/// Runs one round. Returns how many processes escaped, how many survived, and how many still ran after a resume.
 fn round(end: End, group: &str) -> (usize, usize, usize) {
     let Round { place, file, run, started } = begin(end, group);
     let starter = run.child_called("dc-starter").pid;
@@ -128,7 +129,7 @@ fn rounds() -> usize {
     std::env::var("DC_ROUNDS").ok().and_then(|text| text.parse().ok()).unwrap_or(1)
 }
 
-/// Runs all rounds and prints the counts; returns those left, by `End`.
+/// Runs all rounds, prints the counts, and returns the number of survivors for each `RankEndCause`.
 fn count(group: &str) -> Vec<(End, usize)> {
     let mut all = Vec::new();
     for end in ENDS {
@@ -183,7 +184,7 @@ fn groups() -> BTreeSet<PathBuf> {
     all.map(|entry| entry.path()).filter(is_ours).collect()
 }
 
-/// A job that lasts is moved into a control group automatically, with all its running processes.
+/// A long-running job is moved into a cgroup automatically, with all its processes.
 #[test]
 fn a_job_that_lasts_is_put_into_a_control_group() {
     let place = Scratch::new();

@@ -1,4 +1,4 @@
-//! Exit statuses are API: each of them, and the line that explains it.
+//! dcrun's exit statuses, which are a public interface, and the message that explains each.
 
 use dc_integration::{Scratch, fixture};
 use nix::sys::signal::Signal;

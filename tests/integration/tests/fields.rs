@@ -93,7 +93,7 @@ fn check(grid: &npy::Npy, domain: &str) {
     }
 }
 
-/// The same as the array, with the coordinates of the domain's file.
+/// Checks a NetCDF result: the same values as the array, with the coordinates of the domain's file.
 fn check_netcdf(bytes: &[u8], name: &str, has_latitudes: bool) {
     let header = Header::parse(bytes).unwrap().unwrap();
     let variable = |name| header.variables.iter().find(|variable: &&Variable| variable.name == name);
@@ -117,7 +117,7 @@ fn check_netcdf(bytes: &[u8], name: &str, has_latitudes: bool) {
     }
 }
 
-/// Ranks on other nodes are told the variable and the condition too.
+/// Ranks on other nodes also receive the variable and the condition.
 #[test]
 fn nodes_see_the_sea_of_a_field() {
     let Some(cluster) = Cluster::start("a field as the domain", Plan::new(2, 2)) else { return };

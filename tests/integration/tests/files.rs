@@ -10,7 +10,7 @@ fn text(place: &Scratch, name: &str) -> String {
     fs::read_to_string(place.path(name)).unwrap_or_else(|e| panic!("{name}: {e}"))
 }
 
-/// Dies in its first attempt after an unfinished line.
+/// A kernel that dies in its first attempt, after an unfinished line.
 const DIES: &str =
     r#"echo "begin $DC_ATTEMPT"; printf "open $DC_ATTEMPT"; [ $DC_ATTEMPT != 1 ] || kill -9 $$"#;
 
@@ -50,7 +50,8 @@ fn a_letter_that_is_none() {
     place.nothing_is_left();
 }
 
-/// Relative to the ranks' directory, with the user's umask, and without extra descriptors in the ranks.
+/// Output files are created relative to the ranks' directory, with the user's umask, and leak no descriptors to the
+/// ranks.
 #[test]
 fn where_and_how_it_is_made() {
     use std::os::unix::fs::PermissionsExt;
@@ -171,7 +172,7 @@ fn a_new_starter_appends() {
     }
 }
 
-/// A lane's file contains the output of each of its subtasks.
+/// A per-rank file contains the output of each subtask that the rank ran.
 #[test]
 fn a_file_for_each_lane() {
     let place = Scratch::new();

@@ -61,7 +61,7 @@ fn one_rank(end: Record, status: u8) -> Vec<Record> {
     all
 }
 
-/// Accepts the job, and sends all records at once.
+/// Returns a script that accepts the job and sends all these records at once.
 fn runs(all: Vec<Record>) -> impl FnMut(usize, &FromClient, &mut Answer) + Send + 'static {
     move |_, message, answer| match message {
         FromClient::Submit { .. } => answer.say(accepted(message)),

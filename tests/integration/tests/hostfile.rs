@@ -19,7 +19,7 @@ struct Lab {
 }
 
 impl Lab {
-    /// Three hosts that run commands for each other.
+    /// Starts three hosts that run commands for each other.
     fn start(what: &str) -> Option<Self> {
         let net = Net::of_hosts(what, 3)?;
         let servers =
@@ -34,7 +34,7 @@ impl Lab {
         path
     }
 
-    /// dcrun on the first host, with a host file of this text.
+    /// Builds a dcrun command on the first host, with a host file of this text.
     fn dcrun(&self, hosts: &str) -> Order<'_> {
         let ask = self.net.host(0).ask(built("dcrun")).arg("--hostfile").arg(self.write("hosts", hosts));
         ask.env("DC_AGENT", format!("{AGENT} reach"))
@@ -52,7 +52,7 @@ impl Lab {
     }
 }
 
-/// The hosts, or what else follows `word` in lines that begin with it.
+/// Returns what follows `word` in each line that starts with it.
 fn after(word: &str, out: &str) -> BTreeSet<String> {
     out.lines().filter_map(|line| line.strip_prefix(word)).map(str::to_owned).collect()
 }
@@ -232,9 +232,9 @@ fn dcrun_in_a_pbs_job_uses_its_hosts() {
     };
     assert_eq!(run("", "PBS_TASKNUM", "1"), (3, String::new()));
     assert_eq!(run("--local", "PBS_TASKNUM", "1").0, 1);
-    // One of several that pbsdsh has started.
+    // This dcrun is one of several that pbsdsh has started.
     assert_eq!(run("", "PBS_TASKNUM", "2").0, 1);
-    // A rank a host with two threads each: PBS's number of threads is not the user's.
+    // One rank per host with two threads each: PBS's thread count is not the user's choice.
     let ask = lab.net.host(0).ask(built("dcrun")).words("-n 2 printenv OMP_NUM_THREADS").env("PATH", &path);
     let ask = ask.env("PBS_NODEFILE", lab.write("nodes", "n2\nn3\n")).env("PBS_O_WORKDIR", &shared);
     let ask =
@@ -246,7 +246,8 @@ fn dcrun_in_a_pbs_job_uses_its_hosts() {
     assert!(!left.into_iter().any(|name| name.to_string_lossy().starts_with("hosts.")));
 }
 
-/// n2 and n3 with a real sshd and a user ada, whose shell prints to both outputs. Only ssh passes their firewalls.
+/// Sets up n2 and n3 with a real sshd and a user ada, whose shell prints to both streams. Only ssh passes their
+/// firewalls.
 fn behind_firewalls(net: &Net) -> Vec<Inside> {
     let shared = net.shared();
     let at = shared.display();
@@ -313,7 +314,7 @@ fn hosts_work_that_only_ssh_reaches() {
     assert!(!ended.err.contains("not on") && !ended.err.contains("Modules"), "{}", ended.err);
     assert!(fs::read(shared.join("work/all")).unwrap() == bytes.repeat(2));
 
-    // What cannot work is refused before a rank runs.
+    // Unworkable setups are refused before a rank runs.
     let closed = shared.join("closed");
     fs::create_dir(&closed)
         .and_then(|()| fs::set_permissions(&closed, fs::Permissions::from_mode(0o700)))

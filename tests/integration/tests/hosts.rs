@@ -1,5 +1,5 @@
-//! Tests of the test hosts themselves: they are isolated, a cut net is silent, a host that is off has no
-//! processes, and nothing is left of them. With standard tools only.
+//! Tests of the harness's virtual hosts, with standard tools only: hosts are isolated, a cut network is silent, a host
+//! that is off has no processes, and nothing is left behind.
 
 use dc_integration::hosts::{Inside, Net, Options, cpus_of, overlap};
 use dc_integration::process;
@@ -15,7 +15,7 @@ fn dc_host() -> PathBuf {
     env!("CARGO_BIN_EXE_dc-host").into()
 }
 
-/// A counting connection from the first host to the second.
+/// Starts an echo server on the second host and a counting client on the first.
 fn talk(net: &Net) -> (Inside, Inside) {
     let listener = net.host(1).ask(dc_host()).words("listen 7000").start();
     listener.prints("listening");
@@ -314,7 +314,8 @@ fn left() -> Left {
     }
 }
 
-/// Not a test: the next one runs and kills it. Two hosts, and a process that left its session; then it waits.
+/// A helper, not a test: the next test runs and kills it. Creates two hosts and a process that left its session, then
+/// waits.
 #[test]
 fn stays_until_it_is_killed() {
     if std::env::var_os("DC_HOSTS_STAY").is_none() {

@@ -24,7 +24,7 @@ fn array(descr: &str, fortran: bool, value: impl Fn(u32, u32) -> Vec<u8>) -> Vec
     bytes
 }
 
-/// The cost and the block of each subtask, as its rank sees them.
+/// Returns the cost and the block of each subtask, as its rank sees them.
 fn seen(place: &Scratch, options: &str) -> BTreeMap<u32, (u64, [u32; 4])> {
     let script = "echo $DC_SUBTASK $DC_CELLS $DC_BLOCK $DC_DOMAIN_KIND";
     let done = place.dcrun(&format!("-q {options}")).script(script).run().ends_with(0);

@@ -97,7 +97,7 @@ fn the_package_in_a_clean_root() {
     );
 }
 
-/// As `make build` runs tools/gather, with only these programs on PATH.
+/// Runs tools/gather as `make build` does, with only these programs in `PATH`.
 #[test]
 fn dcgather_that_cannot_be_built_costs_one_line() {
     let place = Scratch::new();

@@ -29,7 +29,7 @@ fn any_filter_gives_what_it_gives_alone() {
     for (input, filter) in [
         ("many", "awk '{ print sqrt($1) }'"),
         ("many", "python3 -c 'import sys\nfor line in sys.stdin: print(int(line) + 1)'"),
-        // It writes nothing before the end of its input.
+        // This filter writes nothing before the end of its input.
         ("many", "sh -c 'tac | tac'"),
         ("many", "cat /dev/stdin"),
         ("odd", "tr x y"),
@@ -128,7 +128,7 @@ fn a_bar_counts_items() {
 #[test]
 fn an_item_that_kills_is_named_and_a_resume_does_only_that() {
     let place = Scratch::new();
-    // `tee` notes each item that a worker is given; awk buffers.
+    // `tee` logs each item that a worker receives; awk buffers.
     place.script("worker", r#"tee -a seen | awk '$1 == "bad" { exit 3 } { print $1 }'"#);
     let input = |bad: &str, first: &str| format!("{first}\n{}{bad}\n{}", lines(2..1234), lines(1235..=2000));
     let run = || place.dcrun("--continue job --items in ./worker").run();
@@ -212,7 +212,7 @@ fn a_run_is_stopped_as_any_job() {
     place.nothing_is_left();
 }
 
-/// Kills one of a cluster's processes, or a node; returns what it was.
+/// Kills one of a cluster's processes, or a node, and returns a description of the victim.
 fn kill_some(cluster: &mut Small, nodes: &mut [&str; 2], random: &mut Random) -> &'static str {
     let all = process::tagged("XDG_STATE_HOME", cluster.path("state"));
     let what = ["awk", "awk", "dc-keeper", "dc-dealer", "node"][random.below(5) as usize];
@@ -246,7 +246,8 @@ fn each_answer_comes_once_whatever_is_killed() {
     let (mut nodes, mut killed) = (["n1", "n2"], Vec::new());
     fs::write(cluster.path("in"), lines(0..items)).unwrap();
     let wanted: String = (0..items).map(|item| format!("{item} {} {:080}\n", 2 * item, 0)).collect();
-    // The places in the output at which something is killed; every third is dcrun. Its unread output holds it back.
+    // The output positions at which something is killed; every third victim is dcrun. Unread output keeps dcrun from
+    // running ahead.
     let mut places: Vec<usize> =
         (0..kills).map(|_| random.below(wanted.len() as u64 * 2 / 3) as usize).collect();
     places.sort_unstable();

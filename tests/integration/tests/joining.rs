@@ -132,7 +132,7 @@ fn a_user_of_the_schedulers_host_needs_no_key() {
     assert_eq!(site.peers("client").len(), 1);
 }
 
-/// As from a service without a home directory: dcrun needs no files of its own here.
+/// Like a service without a home directory: dcrun needs no files of its own here.
 #[test]
 fn a_command_without_a_home_runs_a_job() {
     let Some(net) = Net::of_hosts("dcrun without HOME", 1) else { return };

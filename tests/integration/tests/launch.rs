@@ -101,7 +101,7 @@ fn zero_cost_never_runs() {
 fn at_most_the_allowed_cores_at_once() {
     let place = Scratch::new();
     let cores = allowed().len();
-    // Each rank waits until all lanes are busy: with fewer ranks at a time they would wait forever.
+    // Each rank waits until all slots are busy: with fewer ranks at a time they would wait forever.
     let script = r#"echo "start" >>"$NOTES"
         while [ "$(grep -c ^start "$NOTES")" -lt "$CORES" ]; do sleep 0.01; done
         sleep 0.02; echo "end" >>"$NOTES""#;

@@ -1,12 +1,12 @@
-//! dc-cost(7): splits and orders by measured times, the balance of MPI jobs, and the shape of blocks. Dear subtasks take
-//! a second or more, and cheap ones nothing, so that a loaded machine cannot exchange them.
+//! dc-cost(7): splitting and ordering by measured times, the balance of MPI jobs, and the shape of blocks. Expensive
+//! subtasks take a second or more and cheap ones no time, so that a loaded machine cannot swap their order.
 
 use dc_integration::events::parse;
 use dc_integration::{Cluster, Plan, Scratch, mpi_fixture, only};
 use serde_json::Value;
 use std::fs;
 
-/// 8 columns and 64 rows.
+/// Returns a full mask of 8 columns and 64 rows.
 fn sea() -> String {
     format!("P1\n8 64\n{}", "11111111\n".repeat(64))
 }
@@ -54,7 +54,7 @@ fn a_dear_band_is_learned_and_saved() {
     place.dcrun(&job("--plan --save-cost c.npy")).run().ends_with(0);
     assert!(in_last_quarter(&planned(&place, "-n 4 --domain weights:c.npy")) >= 3);
 
-    // Kernels are told their true cells, and a kept job has its blocks in its record.
+    // Kernels receive their true cell counts, and a kept job has its blocks in its record.
     let second = place.dcrun(&job("--split learned --keep --spool job")).run().ends_with(0);
     let mut cells: Vec<String> =
         learned.iter().map(|it| ((it[2] - it[0]) * (it[3] - it[1])).to_string()).collect();

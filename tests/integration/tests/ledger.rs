@@ -3,7 +3,7 @@
 use dc_integration::{Ledger, Scratch, linked_fixture};
 use std::fs;
 
-/// A list of so many subtasks.
+/// Writes a list of this many subtasks.
 fn list(place: &Scratch, subtasks: u32) -> &Scratch {
     place.write("list", Ledger::list(subtasks));
     place

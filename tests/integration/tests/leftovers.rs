@@ -69,7 +69,7 @@ fn nothing_after_a_failure_at_once() {
     let done = place.dcrun("-n 2").script("exit 3").run().ends_with(3);
     assert!(!done.err().contains("--resume"), "{done}");
     place.nothing_is_left();
-    // Except for a directory that the user named.
+    // A directory that the user named is kept, though.
     place.dcrun("-n 2 --spool job").script("exit 3").run().ends_with(3).says(&["--resume"]);
     assert!(place.path("job/job").exists());
 }
@@ -101,7 +101,7 @@ fn two_jobs_at_once() {
     place.nothing_is_left();
 }
 
-/// By its system calls: a listing would show the files of other tests too.
+/// Checked by tracing system calls, because a directory listing would show the files of other tests too.
 #[test]
 fn no_file_is_created_in_shared_directories() {
     let place = Scratch::new();

@@ -9,7 +9,7 @@ fn gcc(place: &Scratch, compiler: &str, options: &str) -> Ask {
     place.ask(compiler).words("-Wall -Wextra -Wpedantic -Werror -I").arg(include()).words(options)
 }
 
-/// Restores, checkpoints, reports progress and hands over a result; uses every function of the header.
+/// A kernel that uses every function of the header: it restores, checkpoints, reports progress and delivers a result.
 const KERNEL: &str = r#"
 #include <dcspool.h>
 #include <stdio.h>

@@ -135,7 +135,8 @@ struct Site {
 }
 
 impl Site {
-    /// Follows the page with this dc.toml, or the page's own. Without root, prints that `what` is not tested.
+    /// Sets up the cluster as the page describes, with this dc.toml or the page's own. Without root, reports `what` as
+    /// skipped.
     fn by_the_page(what: &str, config: Option<&str>) -> Option<Self> {
         let net = Net::of_hosts(what, 4)?;
         let [head, nodes @ .., login] = net.hosts() else { unreachable!() };
@@ -307,7 +308,8 @@ fn the_examples_of_the_clusters_commands() {
     site.ends();
 }
 
-/// dcsched(8) and dc-exec(8) on the login host, which has no scheduler; dcd(8) on n3, whose dcd has ended.
+/// Runs the examples of dcsched(8) and dc-exec(8) on the login host, which has no scheduler, and those of dcd(8) on n3,
+/// whose dcd has ended.
 fn examples_of_the_daemons(site: &Site) {
     let key = told(&types(site.login(), "dcd keygen"), "dc:");
     // A restore is refused while the scheduler of dc.toml answers.

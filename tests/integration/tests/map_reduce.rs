@@ -7,7 +7,7 @@ use std::fs;
 
 const WORDS: &str = r"tr ' ' '\n'";
 
-/// Lines of unequal lengths; the last one has no end.
+/// Returns lines of unequal lengths; the last one has no newline.
 fn text() -> String {
     let line = |n: usize| (0..=n % 7).map(|k| format!("w{}", (n * n + k) % 53)).collect::<Vec<_>>().join(" ");
     (0..600).map(line).collect::<Vec<_>>().join("\n")
@@ -38,7 +38,7 @@ fn words_are_counted_by_built_ins_and_by_programs() {
     let ended = map(&place, &["--map", WORDS], "--reduce count in empty in.gz").run().ends_with(0);
     assert_eq!(ended.out(), counts(2));
 
-    // Right only if equal keys come together.
+    // This reducer is correct only if equal keys are adjacent.
     let add = r#"awk -F '\t' 'NR > 1 && $1 != k { print k "\t" n; n = 0 } { k = $1; n += $2 } END { printf "%s\t%d", k, n }'"#;
     let pairs = format!(r"{WORDS} | sed 's/$/\t1/'");
     let noted = format!(r#"echo combined >>"$NOTES"; {add}"#);
@@ -92,7 +92,7 @@ fn a_piece_counts_once_after_a_kill_and_after_a_resume() {
     assert_eq!(again("-n 1 --continue job --reduce count in").ends_with(0).out(), counts(1));
     assert_eq!(place.noted("mapped").len(), mapped + 1);
 
-    // A mistake in the reducer costs no mapping.
+    // Fixing a faulty reducer does not repeat the map stage.
     again("--spool job --combine count --reduce false in").ends_with(1);
     let mapped = place.noted("mapped").len();
     assert_eq!(place.dcrun("--resume job --reduce sum").run().ends_with(0).out(), counts(1));

@@ -233,7 +233,7 @@ fn a_damaged_result() {
     assert_ne!(verified.code(), 0, "{verified}");
 }
 
-/// Reported before hours of computing, not after.
+/// An unwritable target is reported before hours of computing, not after.
 #[test]
 fn a_target_that_cannot_be_written() {
     let place = Scratch::new();

@@ -1,5 +1,4 @@
-//! What comes back of a parameter sweep: a table with each run's parameters and result, and arrays combined
-//! element by element.
+//! Results of a parameter sweep: a table with each run's parameters and result, and arrays combined element by element.
 
 use dc_integration::{Scratch, npy};
 use std::fs;
@@ -58,7 +57,7 @@ fn failed_runs_have_a_row_and_a_resume_fills_it() {
     place.dcrun("--resume job --keep").run().ends_with(0);
     let whole = "eta,result,status\n1,2,done\n2,4,done\n3,6,done\n";
     assert_eq!(text(&place, "out.csv"), whole);
-    // Also where another merge was asked for at first.
+    // This also works if the first run asked for another merge.
     place.dcrun("--resume job --merge table:later.csv").run().ends_with(0);
     assert_eq!(text(&place, "later.csv"), whole);
 }
@@ -92,7 +91,7 @@ fn arrays_have_the_same_bits_for_any_number_of_ranks() {
     assert_eq!(merged[0], merged[1]);
 }
 
-/// A file of numpy's is an array too, also as a program's output.
+/// A .npy file counts as an array too, also when a program prints it.
 #[test]
 fn files_of_numpy_are_added() {
     let place = Scratch::new();

@@ -13,7 +13,7 @@ use dc_integration::{Scratch, mpi_fixture, process, wait};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// An MPI, its kernel, and the name of its launcher.
+/// An installed MPI implementation, with the test kernel built for it and its launcher's name.
 struct Mpi {
     name: &'static str,
     kernel: PathBuf,
@@ -29,7 +29,7 @@ fn each() -> Vec<Mpi> {
     found.collect()
 }
 
-/// Two ranks, on any cores.
+/// Builds a dcrun command for two MPI ranks on any cores.
 fn gang(place: &Scratch, mpi: &Mpi, options: &str) -> Ask {
     place.dcrun(&format!("-n 2 --oversubscribe {options}")).env("DC_GRACE", "2").arg(&mpi.kernel)
 }
@@ -266,7 +266,7 @@ fn ranks_of_open_mpi_yield_only_if_they_share_cpus() {
     }
 }
 
-/// The program that tells its number, and a copy of it with another name.
+/// Returns two copies, under different names, of the fixture that prints its program number.
 fn two_programs(place: &Scratch, mpicc: &str) -> Option<[PathBuf; 2]> {
     let kernel = mpi_fixture("mpi_parts", mpicc)?;
     let copy = |name: &str| {
@@ -283,7 +283,7 @@ fn sorted(out: &str) -> Vec<&str> {
     lines
 }
 
-/// As for mpirun, `:` begins another program, with its own ranks, cores and arguments.
+/// As with mpirun, `:` starts another program, with its own ranks, cores and arguments.
 #[test]
 fn several_programs_are_one_job() {
     for mpicc in ["mpicc.openmpi", "mpicc.mpich"] {
@@ -398,7 +398,7 @@ fn what_is_wrong_with_a_later_program_is_told_in_a_line() {
         ask.run().ends_with(status).says_in_a_line(&["dcrun: ", says]);
         place.nothing_is_left();
     }
-    // Behind `--`, and for any other kernel, it is an argument.
+    // After `--`, and for a kernel that is not an MPI program, `:` is an ordinary argument.
     for (options, words) in [("--", ""), ("", ": -n 1 -- ATM"), ("", "a")] {
         let first = if words == "a" { Path::new("/bin/echo") } else { &ocean };
         let ask = place.dcrun(&format!("-n 1 --oversubscribe {options}")).arg(first);

@@ -20,7 +20,7 @@ fn wheels() -> Option<PathBuf> {
     std::env::var_os("DC_MPI_WHEELS").map(PathBuf::from)
 }
 
-/// A fixture for each MPI.
+/// Builds a fixture with each installed MPI.
 fn built(fixture: &str) -> Vec<(&'static str, PathBuf)> {
     let mut found: Vec<_> =
         MPICC.iter().filter_map(|mpicc| Some((*mpicc, mpi_fixture(fixture, mpicc)?))).collect();
@@ -39,7 +39,7 @@ fn total(ended: &Ended) -> String {
     ended.out.lines().find(|line| line.contains("total")).unwrap_or_default().to_owned()
 }
 
-/// Each node gets its share of the cost: dear and cheap ranks are together, whatever their numbers.
+/// Each node gets its share of the cost: expensive and cheap ranks are placed together, whatever their numbers.
 #[test]
 fn ranks_are_placed_by_cost() {
     let Some(cluster) = Cluster::start("MPI ranks placed by cost", Plan::new(2, 2).lease_ms(20_000)) else {
@@ -170,8 +170,8 @@ fn cores_by_cost_fit_the_nodes_and_a_faster_node_gets_more_subtasks() {
     cluster.ends_clean();
 }
 
-/// Rank 0 goes on to the next barrier, while the answer to rank 1 is lost with dcd and dcsched. Barrier 2 shows that
-/// rank 1's part of barrier 1 has arrived before that.
+/// Rank 0 proceeds to the next barrier, while the reply to rank 1 is lost with dcd and dcsched. Barrier 2 shows that
+/// rank 1's part of barrier 1 arrived before that.
 #[test]
 fn a_barrier_ends_although_its_answer_is_lost_in_a_restart() {
     let Some(mut cluster) = Cluster::start("a lost answer", Plan::new(2, 1).lease_ms(120_000)) else {

@@ -1,9 +1,9 @@
-//! `--mpi=exec` with a launcher of the user's own: which one is taken, what it is told, and what is shown of it. And
-//! ranks under a low limit on open files.
+//! `--mpi=exec` with the user's own launcher: which one is chosen, what it receives, and which of its output is shown.
+//! Also ranks under a low limit on open files.
 
 use dc_integration::Scratch;
 
-/// Starts the ranks as Open MPI's launcher does, and keeps its arguments and its environment.
+/// A fake mpirun that starts the ranks as Open MPI's launcher does, and saves its arguments and environment.
 const MPIRUN: &str = r#"
 if [ "$1" = --version ]; then echo "mpirun (Open MPI) 5.0.11"; exit; fi
 echo "$*" >"$PLACE/arguments"
@@ -61,7 +61,7 @@ fn the_first_launcher_on_path_starts_the_ranks_on_this_host() {
 #[test]
 fn ranks_without_room_for_their_pipes_wait() {
     let place = Scratch::new();
-    // So low that 32 ranks run at a time: each ends when as many have begun.
+    // The limit allows only 32 ranks at a time. Each rank exits once that many have started.
     let script =
         r#"echo start >>"$NOTES"; until [ "$(grep -c start "$NOTES")" -ge 32 ]; do sleep 0.02; done"#;
     let ask = place

@@ -271,7 +271,7 @@ fn ctrl_c_once_is_reported_once_and_by_the_outer_one() {
     assert_eq!(screen.matches("Ctrl-C").count(), 1, "{screen}");
 }
 
-/// A dcrun started through `before`, in another environment, and another dcrun of this user see each other.
+/// Asserts that a dcrun started through the command `before` and a plain dcrun see each other's claims.
 fn is_seen_from(before: &str, what: &str) {
     if !nix::unistd::geteuid().is_root() {
         dc_kit::skip!("needs root: {what}");

@@ -173,7 +173,8 @@ fn files_of_output_are_written_on_the_nodes() {
     }
 }
 
-/// Each of 40 subtasks prints short and long lines to one file; subtask 20 runs `then` in the middle.
+/// Returns a kernel in which each of 40 subtasks prints short and long lines to one file. Subtask 20 runs `then`
+/// halfway.
 fn prints(run: u32, then: &str) -> String {
     format!(
         "long=$(printf %09000d 0); i=0
@@ -255,7 +256,7 @@ fn a_signal_stops_the_job_on_the_nodes() {
     assert!(finished.err().contains("signal 15 (SIGTERM): the job is stopped"), "{}", finished.err());
 }
 
-/// The job's output is in its own file, and followers are told the file's name.
+/// The job's output goes to its own file, and attached clients are given the file's name.
 #[test]
 fn detached_and_followed_again() {
     let cluster = Cluster::start();
@@ -378,7 +379,7 @@ fn one_subtask_is_signalled() {
     assert_eq!(finished.out().matches("has it").count(), 3, "{}", finished.out());
 }
 
-/// A late follower gets the job's state instead of all decisions, and still gets the output of running ranks.
+/// A client that attaches late gets the job's state instead of all records, and still gets the output of running ranks.
 #[test]
 fn who_follows_late_sees_what_runs() {
     let cluster = Cluster::start();
@@ -412,7 +413,7 @@ fn a_job_may_come_before_the_first_node() {
     assert_eq!(job.finish().ends_with(0).sorted(), ["0", "1"]);
 }
 
-/// Node n2 with its peer socket renamed, so that no command can connect until this ends.
+/// Node n2 with its peer socket renamed, so that no command can connect until it is restored.
 struct Unreachable(std::path::PathBuf);
 
 impl Unreachable {

@@ -83,7 +83,7 @@ fn several_values_a_cell() {
     done.says_in_a_line(&["cannot merge: ", "an image takes 1"]);
 }
 
-/// The list tells where each result's bytes are, in the order of subtasks, whatever order they ended in.
+/// The list gives the position of each result's bytes, in subtask order, whatever order they ended in.
 #[test]
 fn a_command_finds_each_result_by_the_list() {
     let place = Scratch::new();

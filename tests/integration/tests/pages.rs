@@ -272,7 +272,8 @@ fn sources(dir: &Path) -> Vec<(PathBuf, String)> {
     found
 }
 
-/// Lists the variables that dcrun removes from an outer job's environment, including other versions'.
+/// The source file that lists the variables which dcrun removes from an outer job's environment, including other
+/// versions'.
 const STRIPPED: &str = "client/src/environment.rs";
 
 #[test]

@@ -1,5 +1,5 @@
-//! Placement of ranks: the words of `--bind`, the orders of `-m`, memory. On this machine as kernels see it,
-//! on described machines from the plan.
+//! Placement of ranks: the values of `--bind`, the orders of `-m`, and memory. Checked on this machine as kernels see
+//! it, and for described machines from the plan.
 
 use dc_integration::Scratch;
 use dc_integration::shown::{Shown, allowed};

@@ -29,7 +29,7 @@ fn numbers(value: &Value) -> Vec<usize> {
     value.as_array().unwrap().iter().map(|number| number.as_u64().unwrap() as usize).collect()
 }
 
-/// Refused in one line, with nothing on standard output.
+/// Asserts that dcrun refuses the options in one line, with nothing on standard output.
 fn refused(place: &Scratch, options: &str, words: &[&str]) {
     let done = place.dcrun(&format!("-q {options}")).run().ends_with(125);
     assert_eq!((done.out().as_str(), done.err().lines().count()), ("", 1), "{options}: {done}");
@@ -141,7 +141,7 @@ fn a_rankfile_names_cores_and_a_map_cpus() {
     let cpus: BTreeSet<u32> =
         map.trim().strip_prefix("map_cpu:").unwrap().split(',').map(|cpu| cpu.parse().unwrap()).collect();
     assert_eq!(cpus, (0..8).collect(), "the first thread of each core: {map}");
-    // dcrun's own --bind takes srun's words.
+    // dcrun's own --bind accepts srun's syntax.
     assert_eq!(plan(&format!("-n 8 --bind {} --plan=map_cpu", map.trim())).out(), map);
 }
 

@@ -55,7 +55,7 @@ fn a_chain_ends_after_three_runs_without_a_gain() {
         assert_eq!(fs::remove_file(place.path("asked")).is_ok(), !is_told);
         !is_told
     };
-    // To save the same step again is no gain.
+    // Saving the same step again does not count as progress.
     let steps = ["", "", "1", "1", "", "1", "2"];
     assert_eq!(steps.map(|step| is_requeued(step, "")), [true, true, true, true, true, false, true]);
     assert_eq!(["1", "0"].map(|runs| is_requeued("", runs)), [false, true]);

@@ -108,7 +108,7 @@ impl Bench {
         process::peak_kib(self.relay.id() as i32).unwrap()
     }
 
-    /// Stops it with SIGTERM; its status must be 0.
+    /// Stops the relay with SIGTERM, and asserts that it exits with 0.
     fn ends(mut self) {
         process::signal(self.relay.id() as i32, Signal::SIGTERM);
         let status = until("the relay's end", || self.relay.try_wait().unwrap());

@@ -5,7 +5,7 @@ use nix::sys::signal::Signal;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// A job in which subtask 1 of 4 fails until the file `good` exists. Returns its directory.
+/// Runs a job in which subtask 1 of 4 fails until the file `good` exists. Returns its directory.
 fn failed_job(place: &Scratch, options: &str) -> PathBuf {
     let script = r#"echo "ran $DC_SUBTASK $DC_ATTEMPT" >>"$NOTES"
         [ -e "$GOOD" ] || [ $DC_SUBTASK != 1 ] || exit 9
@@ -20,7 +20,7 @@ fn only_what_failed_runs_again() {
     let place = Scratch::new();
     let job = failed_job(&place, "--merge concat:out");
     assert!(!place.path("out").exists());
-    // It fails again, as a new attempt.
+    // The subtask fails again, in a new attempt.
     place.dcrun("--resume").arg(&job).run().ends_with(9);
     place.write("good", "");
     let done = place.dcrun("--resume").arg(&job).run().ends_with(0);
@@ -315,7 +315,7 @@ fn the_same_line_starts_and_goes_on() {
     let again = line("--keep", "4").run().ends_with(0);
     assert_eq!(again.out(), "");
     again.says_in_a_line(&["has succeeded already"]);
-    // Used again while the job runs.
+    // The directory is used again while the job runs.
     std::fs::remove_dir_all(&dir).unwrap();
     let options = format!("-n 1 --continue {}", dir.display());
     let running = place.dcrun(&options).script("echo runs; exec sleep 600").start();
@@ -325,7 +325,7 @@ fn the_same_line_starts_and_goes_on() {
     let _ = running.finish();
 }
 
-/// A batch script before its time limit: Slurm, here a script in its place, is asked to queue it again.
+/// A batch script near its time limit asks Slurm (here a stand-in script) to requeue it.
 #[test]
 fn a_batch_job_is_queued_again() {
     let place = Scratch::new();

@@ -21,13 +21,13 @@ fn command(small: &Small, args: &[&str]) -> Command {
     command
 }
 
-/// The status, and the text of both streams.
+/// Runs a command, and returns its status and the text of both streams.
 fn said(command: &mut Command) -> (i32, String) {
     let done = command.output().unwrap();
     (done.status.code().unwrap(), String::from_utf8([done.stdout, done.stderr].concat()).unwrap())
 }
 
-/// Submits a command with these options; gives the job's number.
+/// Submits a command with these options, and returns the job id.
 fn submit(small: &Small, options: &str, wrapped: &str) -> String {
     let args: Vec<&str> = options.split_whitespace().chain(["--parsable", "--wrap", wrapped]).collect();
     let (status, text) = said(&mut command(small, &args));
@@ -220,7 +220,7 @@ fn each_run_has_a_tmpdir_that_is_removed_however_it_ends() {
     assert_ne!(status(&small, &killed), 0);
     is_empty();
 
-    // Without the script's own directory, the other node is as one with a disk of its own.
+    // Without the script's directory, the other node behaves like one with its own disk.
     let step = format!("{} -q -n 1 -w $other", built("dcrun").display());
     let steps = format!(
         "other=$(echo $DC_NODELIST | tr 12 21); rmdir $TMPDIR; {step} touch $TMPDIR/x; {step} ls $TMPDIR; ls $TMPDIR/.. | grep -c @"

@@ -60,7 +60,7 @@ fn is_sea(x: usize, y: usize) -> bool {
     !((5..9).contains(&x) && (3..14).contains(&y) || !(2..33).contains(&x) && (6..10).contains(&y))
 }
 
-/// The model on any cores. Ranks of Open MPI that wait for each other leave the core to others, if told so.
+/// Builds a dcrun command for the model on any cores. Open MPI's ranks are asked to yield the core while they wait.
 fn run(place: &Scratch, options: &str, mask: &Path, field: &str, model: &Path) -> Ask {
     let options = format!("--oversubscribe --merge grid:{field} {options}");
     let dcrun = place.dcrun(&options);

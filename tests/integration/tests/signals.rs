@@ -6,7 +6,7 @@ use dc_integration::{Scratch, fixture, process, until};
 use nix::sys::signal::Signal;
 use std::time::{Duration, Instant};
 
-/// Two ranks that log every signal and continue.
+/// Starts two ranks that log every signal and keep running.
 fn stubborn(place: &Scratch, grace_s: &str) -> Running {
     let ask = place.dcrun("-n 2 --oversubscribe").env("DC_GRACE", grace_s).arg(fixture("stubborn"));
     let run = in_own_session(&ask, "").start();
@@ -39,7 +39,7 @@ fn without_a_terminal_one_sigint_stops() {
     place.nothing_runs();
 }
 
-/// They affect neither dcrun nor the job itself.
+/// Forwarded signals affect neither dcrun nor the job's state.
 #[test]
 fn signals_that_mean_something_to_kernels_are_passed_on() {
     let place = Scratch::new();

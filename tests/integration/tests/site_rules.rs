@@ -46,7 +46,7 @@ fn two_nodes(small: &Small) {
     until("two nodes", || (small.rows("dcinfo", &["-t", "up"], "nodes").len() == 2).then_some(()));
 }
 
-/// Both streams of a command, with single spaces, and its status in brackets unless that is 0.
+/// Runs a command, and returns both streams with single spaces, followed by its status in brackets unless that is 0.
 fn said(small: &Small, line: &str) -> String {
     let words: Vec<_> = line.split(' ').map(|word| if word == "WAITS" { WAITS } else { word }).collect();
     let (status, out, err) = small.said(words[0], &words[1..]);

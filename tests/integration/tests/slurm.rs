@@ -5,9 +5,9 @@ use dc_integration::{Scratch, linked_fixture, mpi_fixture, until};
 use nix::sys::signal::Signal;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// The script of a job that goes on, with a rank on each of three nodes.
+/// sbatch arguments for a self-resuming job, with a rank on each of three nodes.
 const CHAIN: &str = "-N3 --ntasks-per-node=1 $SOURCE/contrib/slurm/chain.sbatch";
-/// The same without checkpoints that dc has not requested.
+/// sbatch option that leaves only the checkpoints which dc requests.
 const SELDOM: &str = "--export=ALL,DC_CHECKPOINT_INTERVAL=3600";
 
 fn start(what: &str, by: By, nodes: usize) -> Option<Slurm> {
@@ -26,7 +26,7 @@ fn in_both_setups(what: &str, nodes: usize, test: impl Fn(&Slurm, By)) {
     println!("trust: {what}: 2 set-ups of Slurm");
 }
 
-/// The sorted rests of the lines that begin with a word.
+/// Returns what follows `word` in each line that starts with it, sorted.
 fn after(word: &str, said: &str) -> String {
     let mut rests: Vec<&str> =
         said.lines().filter_map(|line| Some(line.strip_prefix(word)?.trim())).collect();
@@ -42,7 +42,7 @@ fn noted(slurm: &Slurm, word: &str) -> usize {
     slurm.run("cat notes").lines().filter(|line| line.starts_with(word)).count()
 }
 
-/// Lets a job that is queued again run to its end at once; Slurm would wait for two minutes.
+/// Lets a requeued job run to its end at once; Slurm would wait for two minutes.
 fn finish_requeued(slurm: &Slurm, job: &str) -> String {
     slurm.until(&format!("squeue -h -j {job} -t PD | grep -q ."));
     // Slurm refuses a launch in the second in which it has revoked the last one.
@@ -99,7 +99,8 @@ fn dcrun_uses_what_the_header_asks_for_or_says_why_not() {
         (ended.out, ended.code)
     };
     let cores = "dcinfo -h -o name,cores | xargs";
-    // Each of these would give dc's step one core a node, or the socket a place that is too long or closed.
+    // Each of these variables would give dc's step one core per node, or the socket a path that is too long or
+    // inaccessible.
     let strange =
         "export SLURM_EXACT=1 SRUN_CPUS_PER_TASK=1 HOME=/dev/null/x XDG_STATE_HOME= TMPDIR=/dev/null";
     assert_eq!(said("-N2 -n4", &format!("{strange}; {cores}")).0, "n2 0/2 n3 0/2\n");
@@ -171,7 +172,7 @@ fn signals_of_the_step_reach_each_rank_once() {
 #[test]
 #[ignore = "tools/trust"]
 fn a_preempted_job_saves_in_its_grace_time_and_is_requeued() {
-    // Longer than a scheduler without nodes stays.
+    // The grace time is longer than a scheduler without nodes keeps running.
     let partitions = "PreemptType=preempt/partition_prio\nPreemptMode=REQUEUE\n\
                       PartitionName=low Nodes=ALL PriorityTier=0 GraceTime=35";
     for by in [By::Parents, By::Groups] {
@@ -205,7 +206,7 @@ fn ranks_of_open_mpi_save_at_scancel() {
     slurm.is_clean();
 }
 
-/// The scripts of contrib/slurm as they are, but for fewer and smaller nodes.
+/// Runs the scripts of contrib/slurm unchanged, except for fewer and smaller nodes.
 fn run_the_scripts_to_copy(by: By) {
     let Some(slurm) = start("the scripts of contrib/slurm", by, 3) else { return };
     let submit = |options: &str, script: &str| {

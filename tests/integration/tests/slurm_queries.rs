@@ -23,7 +23,7 @@ impl Site {
         Self(small)
     }
 
-    /// Both streams of a shell command, and its status in brackets unless that is 0.
+    /// Runs a shell command, and returns both streams, followed by its status in brackets unless that is 0.
     fn sh(&self, line: &str) -> String {
         let path = format!(
             "{}:{}:/usr/bin:/bin",
@@ -181,7 +181,7 @@ fn lost_nodes_and_lack_of_memory_have_their_states() {
     site.submit("--no-requeue -a 7 --wrap \"echo \\$PPID >b; $WAITS\"", 2);
     site.becomes("cat a b | wc -l", "2\n");
     site.0.kill("dcd");
-    // The starters, which would wait for their dcd.
+    // Also kill the starters, which would wait for their dcd.
     site.is("kill -9 $(cat a b)", "");
     site.becomes(
         "sacct -nXPj 1,2 -o jobid,state; sinfo -ho %t,%E",

@@ -16,7 +16,7 @@ fn with_disk(place: &Scratch, bytes: &str, script: &str) -> Option<Finished> {
     Some(done.env("COUNTER", linked_fixture("counter")).run())
 }
 
-/// The parts of the output between lines `== NAME`.
+/// Returns the section of the output that follows the line `== NAME`.
 fn part<'a>(text: &'a str, name: &str) -> &'a str {
     let head = format!("== {name}\n");
     let start = text.find(&head).unwrap_or_else(|| panic!("no {head:?} in {text}")) + head.len();

@@ -12,7 +12,7 @@ fn sum(subtask: u64) -> u64 {
     (1..=20).map(|step| step * step * (subtask + 1)).sum()
 }
 
-/// Six counters on two lanes, merged; each step takes a moment.
+/// Builds a job of six counters on two ranks, with merged results. Each step takes a moment.
 fn job(place: &Scratch) -> Ask {
     let list: String = (0..SUBTASKS).map(|i| format!("s{i} {}\n", 100 - i)).collect();
     place.write("list", list);
@@ -37,7 +37,7 @@ fn completed(place: &Scratch) -> usize {
     rows.filter(|row| ["completed", "computed"].contains(&row[2])).count()
 }
 
-/// How often each subtask noted `word`.
+/// Counts how often each subtask logged `word`.
 fn counts(place: &Scratch, word: &str) -> BTreeMap<u64, usize> {
     let mut counts = BTreeMap::new();
     for line in place.noted(word) {
@@ -65,7 +65,7 @@ fn dcrun_killed_at(place: &Scratch, point: impl FnOnce()) -> String {
         again.len() + shown <= done_before.len(),
         "completed ones ran again: {again:?}, {done_before:?}, {shown}"
     );
-    // Nor is their output repeated.
+    // The output of completed subtasks is not repeated either.
     let lines = done.out().lines().count();
     assert_eq!(lines, SUBTASKS as usize - shown, "{done}");
     // Each subtask computed each step once, or restarted from a checkpoint at most two steps back.
@@ -273,7 +273,7 @@ fn no_other_starter_can_be_had() {
     place.nothing_runs();
 }
 
-/// Returns once the starter has stopped: until then it can still react.
+/// Stops the starter with SIGSTOP, and waits until it has stopped: until then it can still react.
 fn stop(starter: &process::Process) {
     process::signal(starter.pid, Signal::SIGSTOP);
     until("the starter's stop", || (process::state(starter.pid) == Some('T')).then_some(()));
@@ -294,8 +294,8 @@ fn both_killed() {
     assert_eq!(fs::read(place.path("out")).unwrap(), merged());
 }
 
-/// If the killed run's starter has not yet ended its ranks, a resume ends them before it begins: two attempts
-/// never run at once.
+/// If the killed run's starter has not yet ended its ranks, a resume ends them before it starts: two attempts never run
+/// at once.
 #[test]
 fn a_resume_at_once() {
     let place = Scratch::new();

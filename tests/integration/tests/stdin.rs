@@ -17,7 +17,7 @@ fn a_pipe_is_the_first_ones() {
     assert_eq!(done.out(), "");
     let done = place.dcrun("-q -l -n 3 -i all cat").run_with(b"one\n").ends_with(0);
     assert_eq!(done.sorted(), ["0: one", "1: one", "2: one"]);
-    // More subtasks than lanes: the input belongs to the subtask, whichever lane runs it.
+    // More subtasks than ranks: the input belongs to the subtask, whichever rank runs it.
     place.write("list", "a 3\nb 2\nc 1\n");
     let ask = place.dcrun("-q --subtasks list -n 1 -i 2");
     let done = ask.script("sed s/^/$DC_SUBTASK:/").run_with(b"x\n").ends_with(0);
@@ -26,7 +26,7 @@ fn a_pipe_is_the_first_ones() {
     place.nothing_is_left();
 }
 
-/// Read from dcrun's current position; the unread rest is left for the next program.
+/// A redirected file is read from dcrun's current position; the unread rest is left for the next program.
 #[test]
 fn a_redirected_file() {
     let place = Scratch::new();
@@ -58,7 +58,7 @@ fn files() {
     place.dcrun("-n 1 -i . cat").run().ends_with(125).says(&["directory"]);
 }
 
-/// Reads a part, and dies in its first attempt.
+/// A kernel that reads part of its input, and dies in its first attempt.
 const DIES: &str =
     r#"[ $DC_ATTEMPT != 1 ] || { head -c 100 >/dev/null; kill -9 $$; }; sum -s; wc -c </dev/null"#;
 
@@ -198,7 +198,7 @@ fn unbuffered() {
         let label = if label.is_empty() { "" } else { "0: " };
         assert_eq!(done.out(), format!("{label}name? hello ada\n"));
     }
-    // Also into a shared file.
+    // Unbuffered output also works into a shared file.
     let run =
         place.dcrun("-u -n 1 -o shared").script("printf part; until [ -e go ]; do sleep 0.01; done").start();
     until("a part of a line", || (fs::read(place.path("shared")).ok()? == b"part").then_some(()));
@@ -244,7 +244,7 @@ fn a_terminal_in_the_background() {
     terminal.types("echo to-the-shell-$((6*7))\n");
     terminal.shows("to-the-shell-42");
     let dcrun = process::children(terminal.pid()).into_iter().find(|p| p.name == "dcrun").unwrap();
-    // Long enough for a read that would stop it.
+    // Long enough for a read that would stop dcrun.
     place.ask("sleep").words("0.7").run().ends_with(0);
     let now = process::Process::of(dcrun.pid);
     let goes_on = now.as_ref().is_some_and(|now| now.state != 'T');

@@ -15,7 +15,7 @@ export -f after got
 exec 2>&1
 "#;
 
-/// Runs bash commands with Slurm's commands on PATH, and gives their output. `job` is written into the file of this name.
+/// Writes `job` into a file of that name, runs bash commands with Slurm's commands in `PATH`, and returns their output.
 fn login(small: &Small, job: &str, commands: &str) -> String {
     let mut links = Command::new(root().join("tools/slurm-links"));
     assert!(links.arg(built("dcrun")).arg(small.path("bin")).status().unwrap().success());

@@ -13,7 +13,7 @@ fn has(command: &str) -> bool {
     found
 }
 
-/// What a rank sees of `launcher`, if that started its dcrun.
+/// Checks what a rank inherits from `launcher`, if that started its dcrun.
 fn inside(launcher: &str, options: &str) {
     if !has(launcher) {
         return;
@@ -131,7 +131,7 @@ impl Cpuset {
         std::fs::write(self.dir.join("cpuset.cpus"), cpu.to_string()).unwrap();
     }
 
-    /// A shell script that enters the cpuset and runs its arguments.
+    /// Returns a shell script that enters the cpuset and runs its arguments.
     fn enter(&self) -> String {
         format!("echo $$ > {}/cgroup.procs && exec \"$@\"", self.dir.display())
     }

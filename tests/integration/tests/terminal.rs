@@ -4,7 +4,7 @@ use dc_integration::process::{self, Process};
 use dc_integration::{Scratch, Terminal, fixture, until};
 use std::time::Instant;
 
-/// Two ranks that log every signal and continue.
+/// Starts two ranks that log every signal and keep running.
 fn stubborn(place: &Scratch, grace_s: &str) -> Terminal {
     let ask = place.dcrun("-n 2 --oversubscribe").env("DC_GRACE", grace_s).arg(fixture("stubborn"));
     let terminal = Terminal::start(&ask);

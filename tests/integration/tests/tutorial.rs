@@ -162,7 +162,7 @@ fn the_examples_for_one_machine() {
     at.place.nothing_runs();
 }
 
-/// A cluster with room for any example, and installed commands that use it.
+/// Starts a cluster with room for any example, and installs commands that use it.
 fn with_cluster() -> (Small, Installed) {
     let (mut small, at) = (Small::without_nodes(), Installed::new());
     let config = fs::read_to_string(small.path("dc.toml")).unwrap().replace("core:2", "core:8");

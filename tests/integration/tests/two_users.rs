@@ -28,13 +28,13 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::time::Duration;
 
-/// Prints the user, groups and privileges it runs with.
+/// A script that prints the user, groups and privileges it runs with.
 const WHO: &str = r"echo uid $(id -u) gid $(id -g) groups $(id -G)
 sed -n 's/^\(Cap[A-Z][a-z]*\|NoNewPrivs\):[[:space:]]*/\1 /p' /proc/self/status";
 
 const NO_CAPABILITIES: &str = "0000000000000000";
 
-/// Logs its process id, and runs until the file `go` exists in the home directory.
+/// A script that logs its pid, and runs until the file `go` exists in the home directory.
 const LONG: &str =
     "echo $$ >~/pid; echo begins $DC_RANK; while ! test -e ~/go; do sleep 0.02; done; echo ends $DC_RANK";
 
@@ -163,7 +163,7 @@ fn neither_reaches_what_is_the_others() {
         assert!(ended.code != 0 && ended.err.contains(why), "{program} {words}: {ended:?}");
         assert!(!ended.out.contains("begins"), "{ended:?}");
     }
-    // So does the operating system.
+    // The operating system refuses bob too.
     for script in [
         format!("kill -9 {rank}"),
         format!("ls {}", job.display()),
@@ -178,7 +178,7 @@ fn neither_reaches_what_is_the_others() {
         let why = ["Permission denied", "Operation not permitted", "not permitted"];
         assert!(why.iter().any(|why| ended.err.contains(why)), "{script}: {ended:?}");
     }
-    // So does the node, if bob bypasses the scheduler.
+    // The node refuses bob too, if he bypasses the scheduler.
     let words = "--exact --nocapture asks_the_node_for_anothers_job";
     let uuid = job.file_name().unwrap();
     let asked = site.as_user("bob", "env").arg(format!("JOB={}", uuid.display())).arg("this-test");
@@ -323,7 +323,7 @@ fn files_are_handed_out_to_a_users_jobs() {
     site.ends_clean();
 }
 
-/// A node is lost with its disk: the other node continues from its copy of the checkpoints.
+/// A node is lost with its disk: the other node resumes from its copy of the checkpoints.
 #[test]
 fn a_result_s_copy_is_given_to_its_user() {
     let Some(mut site) = Site::start_two("copies of other users' results") else { return };

@@ -1,5 +1,5 @@
-//! Ways into a hung job, `dcctl stacks` and `dcrun --overlap`: on one machine, on a cluster and inside Slurm.
-//! And an address exchange that is sent in pieces.
+//! Exec sessions into a hung job, `dcctl stacks` and `dcrun --overlap`: on one machine, on a cluster and inside Slurm.
+//! Also an address exchange that is sent in pieces.
 
 use dc_integration::slurm::{By, Slurm};
 use dc_integration::{Ask, Cluster, Plan, Running, Scratch, Terminal, built, fixture, until};
@@ -7,7 +7,7 @@ use nix::sys::signal::Signal;
 use std::fs;
 use std::path::PathBuf;
 
-/// The path of a debugger; a skip if it is not installed.
+/// Returns the path of a debugger. Reports a skip if it is not installed.
 fn debugger(name: &str) -> Option<PathBuf> {
     let path = Some(PathBuf::from("/usr/bin").join(name)).filter(|path| path.exists());
     if path.is_none() {
@@ -135,7 +135,7 @@ fn a_batch_script_is_visited_with_its_step_on_two_nodes() {
     cluster.ends_clean();
 }
 
-/// The answer of the exchange takes 16 pieces.
+/// The reply of the address exchange takes 16 pieces.
 #[test]
 fn long_addresses_cross_nodes() {
     let Some(cluster) = Cluster::start("a long exchange", Plan::new(2, 1).lease_ms(15_000)) else { return };

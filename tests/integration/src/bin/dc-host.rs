@@ -1,5 +1,5 @@
-//! The programs of the tests' hosts: the holder, process 1, two that talk over TCP, two
-//! that run commands in another host, and two that disturb traffic.
+//! Helper programs for virtual hosts: the holder, init, a TCP echo server and client, a remote shell server and client,
+//! a packet delay line and a proxy that drops replies.
 
 use dc_integration::hosts;
 

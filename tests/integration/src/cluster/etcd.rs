@@ -1,4 +1,4 @@
-//! A real etcd on hosts of a net, which accepts only clients with certificates.
+//! Runs a real etcd on virtual hosts. It accepts only clients with certificates.
 
 use crate::hosts::{Inside, Net, Order};
 use crate::root;
@@ -8,17 +8,17 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 pub struct Etcd {
-    /// The hosts of its members.
+    /// Indices of the hosts that run an etcd member.
     hosts: Vec<usize>,
     running: BTreeMap<usize, Inside>,
-    /// More options for the members that are started from here on.
+    /// Extra options for members that are started later.
     pub options: String,
 }
 
 impl Etcd {
     pub const PORT: u16 = 7702;
 
-    /// Whether etcd is installed; if not, prints that `what` is not tested.
+    /// Returns whether etcd is installed. If not, reports `what` as skipped.
     #[must_use]
     pub fn is_installed(what: &str) -> bool {
         let missing =
@@ -29,7 +29,7 @@ impl Etcd {
         missing.is_none()
     }
 
-    /// Makes the certificates for members on these hosts, and starts none.
+    /// Creates the certificates for members on these hosts, without starting any.
     #[must_use]
     pub fn new(net: &Net, hosts: &[usize]) -> Self {
         let etcd = Self { hosts: hosts.to_vec(), running: BTreeMap::new(), options: String::new() };
@@ -43,14 +43,14 @@ impl Etcd {
         net.shared().join("etcd")
     }
 
-    /// Makes a new authority and its certificates in this directory.
+    /// Creates a new certificate authority and its certificates in this directory.
     pub fn make_certificates(&self, net: &Net, dir: &Path) {
         fs::create_dir_all(dir).unwrap();
         let script = net.host(0).ask(root().join("contrib/systemd/dc-certificates")).arg(dir);
         self.hosts.iter().fold(script, |script, host| script.arg(net.host(*host).name())).run().ends_with(0);
     }
 
-    /// The table `[failover]` of dc.toml.
+    /// Returns the `[failover]` table for dc.toml.
     #[must_use]
     pub fn table(&self, net: &Net) -> String {
         let dir = Self::certificates(net);
@@ -78,7 +78,7 @@ impl Etcd {
         self.until_done(net, self.hosts[0], "endpoint health");
     }
 
-    /// Starts a member on its data; without data as one of a new cluster.
+    /// Starts a member on its existing data or, without data, as a member of a new cluster.
     pub fn start(&mut self, net: &Net, host: usize) {
         self.start_as(net, host, "new");
     }
@@ -112,7 +112,7 @@ impl Etcd {
     pub fn replace(&mut self, net: &Net, host: usize) {
         let (other, name) = (*self.hosts.iter().find(|it| **it != host).unwrap(), net.host(host).name());
         let url = format!("https://{name}:7703");
-        // A request that has timed out may have been applied, so each attempt begins with the list.
+        // A request that timed out may still have been applied, so each try starts by listing the members.
         let mut said = String::new();
         let added = within(DEADLINE, || {
             let list = Self::etcdctl(net, other).words("member list").run();
@@ -129,12 +129,12 @@ impl Etcd {
         self.until_done(net, host, "endpoint health");
     }
 
-    /// The log of each host's newest member.
+    /// Returns the log of the latest member started on each host.
     pub fn logs(&self) -> impl Iterator<Item = (usize, String)> {
         self.running.iter().map(|(host, member)| (*host, member.err()))
     }
 
-    /// etcdctl on a host, for that host's member.
+    /// Builds an etcdctl command on a host, addressed to that host's member.
     pub fn etcdctl(net: &Net, host: usize) -> Order<'_> {
         let (name, port) = (net.host(host).name(), Self::PORT);
         let words =

@@ -11,10 +11,11 @@ use std::ops::{Deref, DerefMut, Range};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The indices of the heads; their names are n2, n3 and n4.
+/// Host indices of the heads n2, n3 and n4.
 pub const HEADS: [usize; 3] = [1, 2, 3];
 
-/// It has all methods of a [`Cluster`], whose commands run on the login host 0. Those about dcsched take a head.
+/// A cluster with three heads. Dereferences to a [`TestCluster`], whose commands run on the login host 0. Methods that
+/// concern dcsched take the index of a head.
 pub struct Heads {
     cluster: Cluster,
     pub etcd: Etcd,
@@ -37,8 +38,8 @@ impl DerefMut for Heads {
 }
 
 impl Heads {
-    /// Starts a cluster of [`Plan::with_heads`], and waits for a leader, two standbys and all nodes. If that is
-    /// impossible, prints in one line that `what` is not tested, and why.
+    /// Starts a cluster of [`ClusterSpec::with_heads`], and waits for a leader, two standbys and all nodes. If that is
+    /// impossible, reports `what` as skipped, with the reason.
     #[must_use]
     pub fn start(what: &str, plan: Plan) -> Option<Self> {
         let mut heads = Self::make(what, plan)?;
@@ -49,7 +50,7 @@ impl Heads {
         Some(heads)
     }
 
-    /// The same hosts with a single scheduler on head 1, without `[failover]` and without etcd.
+    /// Starts the cluster with a single scheduler on head 1, without `[failover]` and without etcd.
     #[must_use]
     pub fn start_single(what: &str, plan: Plan) -> Option<Self> {
         let mut heads = Self::make(what, plan)?;
@@ -63,7 +64,7 @@ impl Heads {
         Etcd::is_installed(what).then_some(())?;
         // `dcsched init` needs no list of addresses.
         let cluster = Cluster::make(what, Plan { heads: vec![HEADS[0]], ..plan })?;
-        // A scheduler for all users leaves this to systemd.
+        // A multi-user scheduler expects systemd to create this directory.
         HEADS.into_iter().for_each(|head| drop(cluster.host(head).sh("mkdir -p /run/dc").run().ends_with(0)));
         let etcd = Etcd::new(&cluster.net, &HEADS);
         Some(Self { cluster, etcd, dcscheds: BTreeMap::new() })
@@ -76,7 +77,7 @@ impl Heads {
         self.until_up(&self.node_hosts().collect::<Vec<_>>());
     }
 
-    /// Makes members of heads 2 and 3 from a backup of head 1, and waits until both follow.
+    /// Adds heads 2 and 3 as standbys from a backup of head 1, and waits until both have caught up.
     pub fn add_standbys(&mut self) {
         for head in &HEADS[1..] {
             self.add_member(*head, HEADS[0]);
@@ -150,7 +151,7 @@ impl Heads {
         fs::remove_dir_all(self.host(head).outside(self.state())).unwrap();
     }
 
-    /// Switches a head on again without the data of dcsched and etcd, and replaces both members.
+    /// Powers a head on again without the data of dcsched and etcd, and replaces both members.
     pub fn replace_host(&mut self, head: usize, from: usize) {
         self.net.power_on(head);
         for dir in [self.state(), Etcd::data(&self.net)] {
@@ -178,7 +179,7 @@ impl Heads {
         self.lose_replies(head, &HEADS);
     }
 
-    /// Drops what these members of etcd send to a head's dcsched. Requests on open connections still arrive.
+    /// Drops the packets from these etcd members to a head's dcsched. Requests on open connections still arrive.
     pub fn lose_replies(&mut self, head: usize, members: &[usize]) {
         let to = self.host(head).address().to_owned();
         for member in members {
@@ -213,7 +214,7 @@ impl Heads {
         self.until("a leader", || self.with_role(&self.members()?, "leader").pop())
     }
 
-    /// Waits until another head than `old` leads, and returns it.
+    /// Waits until a head other than `old` is the leader, and returns it.
     #[track_caller]
     pub fn until_leader_is_not(&self, old: usize) -> usize {
         self.until("another leader", || {
@@ -241,18 +242,18 @@ impl Heads {
         })
     }
 
-    /// Whether the last change of role in a head's log is to a standby that has caught up.
+    /// Whether the last role change in a head's log made it a standby that has caught up.
     #[must_use]
     pub fn follows(&self, head: usize) -> bool {
         let log = self.dcsched(head).err();
         log.rfind("follows as a standby") > log.rfind("takes over").max(log.rfind("steps down"))
     }
 
-    /// Polls until `look` returns something; at the deadline it panics with all logs.
+    /// Polls until `look` returns a value. Panics with all logs at the deadline.
     #[track_caller]
     pub fn until<T>(&self, what: &str, mut look: impl FnMut() -> Option<T>) -> T {
         let found = within(DEADLINE, || {
-            // Most looks start a command.
+            // Sleep between polls, because most of them start a command.
             look().or_else(|| {
                 std::thread::sleep(Duration::from_millis(50));
                 None
@@ -262,13 +263,13 @@ impl Heads {
         found
     }
 
-    /// The log of all dcscheds that have run on a head.
+    /// Returns the concatenated logs of all dcscheds that have run on a head.
     #[must_use]
     pub fn log(&self, head: usize) -> String {
         self.dcscheds.get(&head).into_iter().flatten().map(Inside::err).collect()
     }
 
-    /// The ends of the daemons' logs, for failure messages.
+    /// Returns the tails of the daemons' logs, for failure messages.
     #[must_use]
     pub fn said(&self) -> String {
         let of_head = |(head, all): (&usize, &Vec<Inside>)| {
@@ -292,7 +293,7 @@ impl Heads {
 }
 
 impl Drop for Heads {
-    /// The messages of a failed test show only the ends of the logs, so all of them are copied.
+    /// Saves the complete logs if the test failed, because failure messages show only their tails.
     fn drop(&mut self) {
         if std::thread::panicking()
             && let Ok(dir) = tempfile::Builder::new().prefix("dc-heads-").tempdir()

@@ -1,8 +1,8 @@
-//! Hosts join the cluster with tokens, exactly as the manual pages say.
+//! Enrols hosts in the cluster with tokens, exactly as the manual pages describe.
 
 use super::Cluster;
 
-/// Joins each host's node, and its root user as a client; dcsched must run.
+/// Enrols each host as a node, and its root user as a client. dcsched must be running.
 pub(super) fn join(cluster: &Cluster) {
     for host in cluster.net.hosts().iter().enumerate() {
         let (index, name) = (host.0, host.1.name());

@@ -1,5 +1,5 @@
-//! A cluster of hosts on one machine: dcsched on the first, a dcd on each, configured with dc.toml and the
-//! commands. Failures are injected through the hosts and their net.
+//! A cluster of virtual hosts on one machine: dcsched on the first and a dcd on each, configured through dc.toml and
+//! the commands. Faults are injected through the hosts and their network.
 
 mod etcd;
 mod heads;
@@ -24,11 +24,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// A cluster: dcsched on host 0, a dcd on each host.
+/// A cluster of virtual hosts: dcsched on host 0, a dcd on each host.
 pub struct Cluster {
-    /// Its hosts and their net.
+    /// The cluster's hosts and their network.
     pub net: Net,
-    /// What the kernel `ledger` logs about its attempts.
+    /// The log that the kernel `ledger` writes about its attempts.
     pub ledger: Ledger,
     plan: Plan,
     dcsched: Option<Inside>,
@@ -36,8 +36,8 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts a cluster, and waits until all nodes are up. If that is impossible, prints in one line that
-    /// `what` is not tested, and why.
+    /// Starts a cluster, and waits until all nodes are up. If that is impossible, reports `what` as skipped, with the
+    /// reason.
     #[must_use]
     pub fn start(what: &str, plan: Plan) -> Option<Self> {
         let cluster = Self::start_daemons(what, plan)?;
@@ -45,7 +45,7 @@ impl Cluster {
         Some(cluster)
     }
 
-    /// As [`Cluster::start`], without running user commands: readiness is read from the journal.
+    /// Like [`TestCluster::start`], but runs no user commands: readiness is read from the journal.
     #[must_use]
     pub fn start_daemons(what: &str, plan: Plan) -> Option<Self> {
         let mut cluster = Self::make(what, plan)?;
@@ -54,7 +54,7 @@ impl Cluster {
         Some(cluster)
     }
 
-    /// Joins all hosts, starts the dcds, and waits until the journal has them.
+    /// Enrols all hosts, starts the dcds, and waits until the journal records them as up.
     fn start_nodes(&mut self) {
         keys::join(self);
         let nodes = self.plan.first_node..self.len();
@@ -72,7 +72,7 @@ impl Cluster {
         self.journal_on(*self.plan.heads.iter().find(|head| self.host(**head).is_on()).expect("a head"))
     }
 
-    /// As [`Cluster::journal`], of the state directory on this host.
+    /// Like [`TestCluster::journal`], for the state directory on the given host.
     #[must_use]
     pub fn journal_on(&self, index: usize) -> Vec<Value> {
         let ended = self.ask(index, "dcsched").words("dump --json").arg(self.plan.state(&self.net)).run();
@@ -154,13 +154,13 @@ impl Cluster {
         self.net.host(index)
     }
 
-    /// One of dc's commands on a host, with the cluster's dc.toml, run in the shared directory.
+    /// Builds a dc command on a host. It uses the cluster's dc.toml and runs in the shared directory.
     pub fn ask(&self, index: usize, program: impl AsRef<Path>) -> Order<'_> {
         let order = self.host(index).ask(program).dir(self.net.shared());
         order.env("DC_CONFIG", self.config()).env("LEDGER", self.ledger.dir())
     }
 
-    /// The clock of the dcscheds on a host.
+    /// Returns the fake clock that dcsched uses on this host.
     #[must_use]
     pub fn clock(&self, index: usize) -> crate::WrongClock {
         assert!(self.plan.has_wrong_clocks, "the plan needs has_wrong_clocks");
@@ -216,7 +216,7 @@ impl Cluster {
         self.host(index).kill_called("dc-starter")
     }
 
-    /// Switches a host on again, and starts its dcd.
+    /// Powers a host on again, and starts its dcd.
     pub fn power_on(&mut self, index: usize) {
         self.net.power_on(index);
         self.dcds[index] = None;
@@ -241,7 +241,7 @@ impl Cluster {
         self.rows("dcqueue", "--all --json", "jobs")
     }
 
-    /// The rows of dcacct for all jobs, steps and tasks.
+    /// Returns dcacct's rows for all jobs, steps and tasks.
     #[must_use]
     pub fn books(&self) -> Option<Vec<Value>> {
         self.rows("dcacct", "-a -S now-7days --json", "jobs")
@@ -280,7 +280,7 @@ impl Cluster {
         daemons.map(|daemon| format!("{}\n", daemon.said())).collect()
     }
 
-    /// Stops all daemons, and checks that no process is left on any host.
+    /// Asserts that no job process is left on any host, and that all daemons stop with status 0.
     #[track_caller]
     pub fn ends_clean(mut self) {
         self.nothing_runs();
@@ -291,7 +291,7 @@ impl Cluster {
         self.dcsched = None;
     }
 
-    /// Waits until no process of a job runs on any host that is on.
+    /// Waits until no job process runs on any host that is powered on.
     #[track_caller]
     pub fn nothing_runs(&self) {
         for host in self.net.hosts() {
@@ -317,7 +317,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until no rank of the kernel runs on a host, seen from outside; returns how long that took.
+    /// Waits until no rank of the kernel `ledger` runs on a host, as seen from outside. Returns the time that took.
     pub fn until_no_rank_on(&self, index: usize) -> Duration {
         let start = std::time::Instant::now();
         let host = self.host(index);

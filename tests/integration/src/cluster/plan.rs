@@ -28,12 +28,12 @@ pub struct Plan {
     pub first_node: usize,
     /// The hosts that may run dcsched.
     pub heads: Vec<usize>,
-    /// Each dcsched has the clock of [`Cluster::clock`](super::Cluster::clock).
+    /// Whether each dcsched uses the fake clock of [`TestCluster::clock`](super::TestCluster::clock).
     pub has_wrong_clocks: bool,
 }
 
 impl Plan {
-    /// `hosts` hosts of `cores` cores, a short lease, and checkpoints in a shared directory.
+    /// Describes `hosts` hosts of `cores` cores, with a short lease and checkpoints in a shared directory.
     #[must_use]
     pub fn new(hosts: usize, cores: usize) -> Self {
         Self {
@@ -54,8 +54,8 @@ impl Plan {
         }
     }
 
-    /// For [`Heads`](super::Heads): the login host 0, the heads 1 to 3, and then `nodes` nodes of `cores`
-    /// cores. The lease is long enough for a fail-over on a busy machine.
+    /// Describes a [`FailoverCluster`](super::FailoverCluster): the login host 0, the heads 1 to 3, and then `nodes`
+    /// nodes of `cores` cores. The lease is long enough for a fail-over on a busy machine.
     #[must_use]
     pub fn with_heads(nodes: usize, cores: usize) -> Self {
         Self { first_node: 4, heads: vec![1, 2, 3], lease_ms: 60_000, ..Self::new(4 + nodes, cores) }

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-/// The rows of an output: the list `what` in its single object, or one object per line.
+/// Parses rows from JSON output: the list `what` of a single object, or one object per line.
 #[must_use]
 pub fn rows(text: &str, what: &str) -> Vec<Value> {
     let values: Vec<Value> = serde_json::Deserializer::from_str(text)
@@ -16,7 +16,7 @@ pub fn rows(text: &str, what: &str) -> Vec<Value> {
     }
 }
 
-/// A field as text, without quotation marks.
+/// Returns a field of a row as text, without quotation marks.
 #[must_use]
 pub fn field(row: &Value, name: &str) -> String {
     match &row[name] {

@@ -1,4 +1,4 @@
-//! Jobs of the kernel `ledger` on a cluster, and the checks at their end.
+//! Runs jobs of the kernel `ledger` on a cluster, and checks their results.
 
 use super::Cluster;
 use super::query::field;
@@ -22,7 +22,7 @@ pub struct Job {
 }
 
 impl Job {
-    /// A job with this name and this many subtasks of `steps` steps of 5 ms.
+    /// Describes a job of `subtasks` subtasks, each with `steps` steps of 5 ms.
     #[must_use]
     pub fn new(name: &str, subtasks: u32, steps: u64) -> Self {
         Self { name: name.to_owned(), subtasks, steps, step_us: 5000, options: String::new() }
@@ -54,7 +54,7 @@ impl Job {
             .start()
     }
 
-    /// Waits until dcrun has ended successfully, and runs all checks.
+    /// Waits until dcrun has exited with status 0, and checks the merged file.
     #[track_caller]
     pub fn is_done(&self, cluster: &Cluster, dcrun: Inside) {
         let limit = Duration::from_secs(120);
@@ -99,7 +99,7 @@ impl Cluster {
         jobs.into_iter().filter(|job| field(job, "state") != "completed").collect()
     }
 
-    /// For failure messages: the journal's records about the job with this name, and the daemons' logs.
+    /// Returns the journal's records about the named job and the daemons' logs, for failure messages.
     #[must_use]
     pub fn story(&self, name: &str) -> String {
         let jobs = self.jobs().unwrap_or_default();

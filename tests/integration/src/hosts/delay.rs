@@ -15,7 +15,7 @@ type Request = [u8; 40];
 
 nix::ioctl_write_ptr_bad!(set_interface, libc::TUNSETIFF, Request);
 
-/// Creates a TUN device, and gives each packet that is routed into it back to the kernel after the delay.
+/// Creates a TUN device, and returns each packet routed into it to the kernel after the delay.
 pub fn serve(name: &str, delay_ms: &str) {
     let delay = Duration::from_millis(delay_ms.parse().unwrap());
     let mut device = File::options().read(true).write(true).open("/dev/net/tun").unwrap();

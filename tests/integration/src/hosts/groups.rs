@@ -10,7 +10,7 @@ use std::time::Duration;
 const PREFIX: &str = "dc-host-";
 const CONTROLLERS: [&str; 4] = ["freezer", "memory", "pids", "cpuset"];
 
-/// Creates them below this process's own groups; empty if that is not permitted.
+/// Creates a host's cgroups below this process's own. Returns none if that is not permitted.
 pub(super) fn make(name: &str) -> Vec<GroupOf> {
     let own = std::process::id();
     let mut made = Vec::new();
@@ -32,13 +32,13 @@ pub(super) fn make(name: &str) -> Vec<GroupOf> {
     made
 }
 
-/// Moves this process into them; returns those that accepted it.
+/// Moves this process into the cgroups, and returns those that accepted it.
 pub(super) fn enter(groups: &[GroupOf]) -> Vec<GroupOf> {
     let enters = |group: &&GroupOf| fs::write(group.dir.join("cgroup.procs"), "0").is_ok();
     groups.iter().filter(enters).cloned().collect()
 }
 
-/// Removes them with all groups below; waits a while for dying processes in them.
+/// Removes the cgroups and their descendants, waiting a while for processes in them to die.
 pub(super) fn remove(groups: &[GroupOf]) {
     for group in groups {
         crate::wait::within(Duration::from_secs(10), || {
@@ -48,7 +48,7 @@ pub(super) fn remove(groups: &[GroupOf]) {
     }
 }
 
-/// Removes groups whose holder is gone: it was killed before it could.
+/// Removes cgroups whose holder was killed before it could remove them.
 pub(super) fn sweep() {
     for place in places() {
         for entry in fs::read_dir(&place.dir).into_iter().flatten().flatten() {
@@ -64,7 +64,7 @@ pub(super) fn sweep() {
     }
 }
 
-/// The group that can freeze the whole host, if there is one: that of cgroup version 2.
+/// Returns the version 2 cgroup that can freeze the whole host, if there is one.
 pub(super) fn freezer(groups: &[GroupOf]) -> Option<&GroupOf> {
     groups.iter().find(|group| group.controllers.is_empty() && group.dir.join("cgroup.freeze").exists())
 }
@@ -78,7 +78,7 @@ fn remove_tree(dir: &Path) {
     let _ = fs::remove_dir(dir);
 }
 
-/// This process's own group in each mounted hierarchy.
+/// Returns this process's own cgroup in each mounted hierarchy.
 fn places() -> Vec<GroupOf> {
     let own = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();

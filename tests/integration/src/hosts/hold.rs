@@ -12,14 +12,14 @@ use std::io::Write;
 use std::os::fd::AsFd;
 use std::process::{ChildStdin, Command, Stdio};
 
-/// `dc-host hold KIT`: standard input is a pipe from the test; standard output is init's socket.
+/// Runs `dc-host hold KIT`. Standard input is a pipe from the test; standard output is init's socket.
 pub fn hold(text: &str) {
     let mut kit = Kit::from_text(text);
     kit.groups = if kit.is_switch { Vec::new() } else { groups::make(&kit.name) };
     unshare(CloneFlags::CLONE_NEWPID).expect("a namespace of process ids");
     let own = std::env::current_exe().unwrap();
-    // Init's standard input is our pipe: it starts only once it is sure to die with us, and our end of the
-    // pipe tells us when it has ended. No threads here: the kernel allows none after unsharing the PID
+    // Init's standard input is a pipe from the holder. Init proceeds only once it is sure to die with the holder, and
+    // the pipe shows the holder when init has exited. No threads here: the kernel allows none after unsharing the PID
     // namespace.
     let mut init = Command::new(own);
     init.args(["init", &kit.to_text()]).stdin(Stdio::piped()).stdout(Stdio::inherit());

@@ -1,4 +1,4 @@
-//! One host: create it, run commands, pause it, switch it off and on.
+//! One virtual host: creates it, runs commands in it, pauses it, and powers it off and on.
 
 use super::inside::Order;
 use super::kit::{GroupOf, Kit};
@@ -20,23 +20,23 @@ use std::sync::{Arc, Mutex};
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Options {
-    /// Size of a tmpfs for its own directory, which can fill up; `None`: on the machine's disk.
+    /// Size of a tmpfs for the host's private directory, which can then fill up. `None` uses the machine's disk.
     pub disk_bytes: Option<u64>,
     /// CPUs that the whole host may use; empty for those of the test.
     pub cpus: Vec<u32>,
 }
 
-/// A host of a [`Net`](super::Net).
+/// A host of a [`VirtualNetwork`](super::VirtualNetwork).
 pub struct Host {
     kit: Kit,
     address: String,
-    /// A process in the switch's network namespace, where the host's wire ends.
+    /// Pid of a process in the switch's network namespace, where the host's veth link ends.
     switch: Option<i32>,
     orders: AtomicU64,
     power: Mutex<Option<Power>>,
 }
 
-/// What exists only while the host is on.
+/// The processes and resources that exist only while a host is powered on.
 struct Power {
     holder: Child,
     init: i32,
@@ -47,7 +47,7 @@ struct Power {
 }
 
 impl Host {
-    /// Creates a host, and switches it on; without a wire yet.
+    /// Creates a host and powers it on, without a network link.
     pub(super) fn new(mut kit: Kit, address: &str, switch: Option<i32>) -> Result<Self, String> {
         for dir in [kit.disk(), kit.base.join("own"), kit.base.join("shared"), kit.base.join("said")] {
             fs::create_dir_all(&dir).map_err(|e| format!("{}: {e}", dir.display()))?;
@@ -58,19 +58,19 @@ impl Host {
         Ok(Self { kit, address, switch, orders: AtomicU64::new(1), power: Mutex::new(Some(power)) })
     }
 
-    /// The host name, which all hosts of the net can resolve.
+    /// The host name, which all hosts of the network can resolve.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.kit.name
     }
 
-    /// Its IP address on the net.
+    /// The host's IP address on the virtual network.
     #[must_use]
     pub fn address(&self) -> &str {
         &self.address
     }
 
-    /// Its own disk: the same path in each host, but a different directory.
+    /// The host's private directory: the same path on each host, but different contents.
     #[must_use]
     pub fn own(&self) -> PathBuf {
         self.kit.base.join("own")
@@ -82,13 +82,13 @@ impl Host {
         self.kit.base.join("shared")
     }
 
-    /// A path of this host as seen from outside, while the host is on.
+    /// Translates a path on this host into one that the test can open. Valid while the host is on.
     #[must_use]
     pub fn outside(&self, path: impl AsRef<Path>) -> PathBuf {
         look::through(self.init(), path.as_ref())
     }
 
-    /// The process id of its init outside the namespace.
+    /// Pid of the host's init, outside the namespace.
     #[must_use]
     pub fn init(&self) -> i32 {
         self.power.lock().unwrap().as_ref().expect("a host that is on").init
@@ -99,7 +99,8 @@ impl Host {
         self.power.lock().unwrap().is_some()
     }
 
-    /// A command run as root in the host's own directory, with its home and state, and the built commands.
+    /// Builds a command that runs as root in the host's private directory, with the host's home and state and the built
+    /// commands.
     pub fn ask(&self, program: impl AsRef<Path>) -> Order<'_> {
         let own = self.own();
         let strange = ["DC_", "SLURM", "PMI", "OMPI_", "OMP_", "XDG_", "RUST_", "CARGO", "NEXTEST", "TMPDIR"];
@@ -121,7 +122,7 @@ impl Host {
         self.ask("sh").arg("-c").arg(script)
     }
 
-    /// All its processes except init, as seen from outside.
+    /// Returns all of the host's processes except init, as seen from outside.
     #[must_use]
     pub fn processes(&self) -> Vec<Process> {
         let power = self.power.lock().unwrap();
@@ -130,7 +131,7 @@ impl Host {
         all.filter(|process| process.pid != power.init && process.state != 'Z').collect()
     }
 
-    /// Its processes with this name.
+    /// Returns the host's processes with this name.
     #[must_use]
     pub fn called(&self, name: &str) -> Vec<Process> {
         self.processes().into_iter().filter(|process| process.name == name).collect()
@@ -142,7 +143,7 @@ impl Host {
         until(&format!("{name} in {}", self.name()), || self.called(name).into_iter().next())
     }
 
-    /// Kills all its processes with this name, and waits until they are gone; returns how many there were.
+    /// Kills all of the host's processes with this name, waits until they are gone, and returns their number.
     pub fn kill_called(&self, name: &str) -> usize {
         let found = self.called(name);
         found.iter().for_each(|process| {
@@ -153,14 +154,14 @@ impl Host {
         found.len()
     }
 
-    /// Waits until only init and the programs in `but` run in it.
+    /// Waits until only init and the programs in `but` run on the host.
     #[track_caller]
     pub fn nothing_runs(&self, but: &[&str]) {
         let left = self.remaining(but);
         assert!(left.is_empty(), "still running in {}: {left:?}", self.name());
     }
 
-    /// What still runs in it after the usual deadline.
+    /// Returns the processes other than `but` that still run on the host at the deadline.
     #[must_use]
     pub fn remaining(&self, but: &[&str]) -> Vec<Process> {
         let left = || -> Vec<Process> {
@@ -189,7 +190,7 @@ impl Host {
         [table("tcp"), table("tcp6")].concat().lines().any(is_listened)
     }
 
-    /// Pauses all its processes, init too: with the cgroup freezer if possible, else with SIGSTOP.
+    /// Pauses all of the host's processes, including init: with the cgroup freezer if possible, else with SIGSTOP.
     pub fn pause(&self) {
         let mut power = self.power.lock().unwrap();
         let power = power.as_mut().expect("a host that is on");
@@ -199,12 +200,12 @@ impl Host {
         }
     }
 
-    /// Pauses all its processes with SIGSTOP, as `kill -STOP` does.
+    /// Pauses all of the host's processes with SIGSTOP.
     pub fn pause_by_signals(&self) {
         look::stop_all(self.init());
     }
 
-    /// Resumes all its processes.
+    /// Resumes a paused host.
     pub fn resume(&self) {
         let mut power = self.power.lock().unwrap();
         let power = power.as_mut().expect("a host that is on");
@@ -215,8 +216,8 @@ impl Host {
         }
     }
 
-    /// A power cut: the wire goes first, so that no peer is notified, then all processes get SIGKILL. Its
-    /// disk stays, unless it is a tmpfs.
+    /// Simulates a power cut: removes the network link first, so that no peer is notified, then kills all processes.
+    /// The disk survives, unless it is a tmpfs.
     pub fn power_off(&self) {
         let Some(mut power) = self.power.lock().unwrap().take() else { return };
         let tree = look::tree(power.init);
@@ -229,7 +230,7 @@ impl Host {
         assert!(left.is_empty(), "{} is off, but there are {left:?}", self.name());
     }
 
-    /// Switches it on again, with nothing running, another boot id, and no wire.
+    /// Powers the host on again, with no processes, a new boot id and no network link.
     pub(super) fn power_on(&mut self) -> Result<(), String> {
         assert!(!self.is_on(), "{} is on", self.name());
         new_boot_id(&mut self.kit);
@@ -237,14 +238,14 @@ impl Host {
         Ok(())
     }
 
-    /// What is needed to run a command: reports, socket, init.
+    /// Returns what a command needs to run on the host: init's reports, socket and pid.
     pub(super) fn link(&self) -> (Reports, Arc<Mutex<UnixStream>>, i32) {
         let power = self.power.lock().unwrap();
         let power = power.as_ref().expect("a host that is on");
         (power.reports.clone(), power.socket.clone(), power.init)
     }
 
-    /// The next command's number, and the path of its output files without an extension.
+    /// Allocates the next command's number, and the path of its output files without an extension.
     pub(super) fn next(&self) -> (u64, PathBuf) {
         let number = self.orders.fetch_add(1, Ordering::Relaxed);
         (number, self.kit.base.join("said").join(format!("{}-{number}", self.name())))
@@ -256,7 +257,7 @@ impl Power {
         let (ours, theirs) = UnixStream::pair().map_err(|e| e.to_string())?;
         let program = beside_this_test().join("dc-host");
         let mut command = Command::new(&program);
-        // Its own process group: keys typed at the test's terminal must not reach it.
+        // The holder gets its own process group, so that keys typed at the test's terminal do not signal it.
         command.args(["hold", &kit.to_text()]).process_group(0);
         command.stdin(Stdio::piped()).stdout(Stdio::from(OwnedFd::from(theirs)));
         let holder = command.spawn().map_err(|e| format!("{}: {e}", program.display()))?;
@@ -300,7 +301,7 @@ impl Power {
         true
     }
 
-    /// Closing its standard input makes the holder kill init, and so the whole namespace, and then end.
+    /// Closes the holder's standard input. The holder then kills init, and with it the whole namespace, and exits.
     fn off(&mut self) {
         drop(self.holder.stdin.take());
         let ended = within(DEADLINE, || self.holder.try_wait().ok().flatten());
@@ -308,7 +309,7 @@ impl Power {
             self.holder.kill().ok();
             self.holder.wait().ok();
         }
-        // Afterwards everything that ran there is known to have ended.
+        // After this wait, every process of the host is known to have ended.
         self.reports.until(|state| state.is_off.then_some(()));
     }
 }

@@ -1,4 +1,4 @@
-//! A command in a host: requested, running, ended. Its output goes to files, which outlive the host.
+//! Builds, runs and checks a command on a virtual host. Its output goes to files, which outlive the host.
 
 use super::host::Host;
 use super::look;
@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// A command to be run in a host.
+/// Builder for a command that runs on a virtual host.
 #[must_use]
 pub struct Order<'a> {
     host: &'a Host,
@@ -59,7 +59,7 @@ impl<'a> Order<'a> {
     /// Starts the command.
     ///
     /// # Errors
-    /// A message: no such program, no such directory, or the host is off.
+    /// Fails if the program or the directory does not exist, or the host is off.
     pub fn try_start(self) -> Result<Inside, String> {
         let (number, stem) = self.host.next();
         let (stdout, stderr) = (stem.with_extension("out"), stem.with_extension("err"));
@@ -85,14 +85,14 @@ impl<'a> Order<'a> {
         self.try_start().unwrap_or_else(|why| panic!("{shown}: {why}"))
     }
 
-    /// Runs it to its end.
+    /// Runs the command to completion.
     #[track_caller]
     pub fn run(self) -> Ended {
         self.start().finish()
     }
 }
 
-/// A command that runs or ran in a host. It ends with its host, not when this is dropped.
+/// A process started on a virtual host. It ends with its host, not when this handle is dropped.
 pub struct Inside {
     number: u64,
     pid_inside: i32,
@@ -105,43 +105,43 @@ pub struct Inside {
 }
 
 impl Inside {
-    /// Its process id in the host.
+    /// The pid inside the host's namespace.
     #[must_use]
     pub fn pid_inside(&self) -> i32 {
         self.pid_inside
     }
 
-    /// Its process id outside the namespace; `None` when it is gone.
+    /// Returns the pid outside the namespace, or `None` if the process is gone.
     #[must_use]
     pub fn pid(&self) -> Option<i32> {
         if self.status().is_some() { None } else { look::outside(self.init, self.pid_inside) }
     }
 
-    /// Its standard output so far.
+    /// Returns the standard output so far.
     #[must_use]
     pub fn out(&self) -> String {
         text(&self.stdout)
     }
 
-    /// Its standard error so far.
+    /// Returns the standard error so far.
     #[must_use]
     pub fn err(&self) -> String {
         text(&self.stderr)
     }
 
-    /// The file of its standard output.
+    /// Path of the file that receives standard output.
     #[must_use]
     pub fn out_path(&self) -> &Path {
         &self.stdout
     }
 
-    /// Waits for a whole line on its standard output that contains `part`.
+    /// Waits for a complete line on standard output that contains `part`.
     #[track_caller]
     pub fn prints(&self, part: &str) -> String {
         self.waits_for("printed", part, || self.out())
     }
 
-    /// Waits for a whole line on its standard error that contains `part`.
+    /// Waits for a complete line on standard error that contains `part`.
     #[track_caller]
     pub fn says(&self, part: &str) -> String {
         self.waits_for("said", part, || self.err())
@@ -166,14 +166,14 @@ impl Inside {
         found.flatten().unwrap_or_else(|| panic!("{} never {how} {part:?}\n{}", self.shown, self.said()))
     }
 
-    /// Its exit status as a shell shows it, if it has ended; 137 if its host was switched off.
+    /// Returns the exit status as a shell shows it, if the process has ended; 137 if its host was powered off.
     #[must_use]
     pub fn status(&self) -> Option<i32> {
         self.reports
             .look(|state| state.ended.get(&self.number).copied().or_else(|| state.is_off.then_some(128 + 9)))
     }
 
-    /// Sends it a signal, if it has not ended.
+    /// Sends a signal to the process, unless it has ended.
     pub fn signal(&self, signal: Signal) {
         say(&self.socket, &json!({"signal": self.number, "number": signal as i32}).to_string());
     }
@@ -185,7 +185,7 @@ impl Inside {
         assert!(self.ends_within(DEADLINE).is_some(), "{} does not die", self.shown);
     }
 
-    /// Waits for its end; `None` at the deadline.
+    /// Waits for the process to exit, and returns its status, or `None` at the deadline.
     #[must_use]
     pub fn ends_within(&self, limit: Duration) -> Option<i32> {
         self.reports.within(limit, |state| {
@@ -198,7 +198,7 @@ impl Inside {
         self.finish_within(DEADLINE)
     }
 
-    /// As [`Inside::finish`], with another deadline.
+    /// Like [`HostProcess::finish`], with a custom deadline.
     #[track_caller]
     pub fn finish_within(self, limit: Duration) -> Ended {
         let Some(code) = self.ends_within(limit) else {
@@ -207,14 +207,14 @@ impl Inside {
         Ended { code, out: self.out(), err: self.err(), shown: self.shown }
     }
 
-    /// Its output so far, for failure messages.
+    /// Formats the output so far, for failure messages.
     #[must_use]
     pub fn said(&self) -> String {
         format!("--- stdout\n{}\n--- stderr\n{}\n---", tail(&self.out()), tail(&self.err()))
     }
 }
 
-/// A command that has ended.
+/// Exit status and output of a command that ran on a virtual host.
 #[derive(Debug)]
 pub struct Ended {
     /// The exit status as a shell shows it.
@@ -225,7 +225,7 @@ pub struct Ended {
 }
 
 impl Ended {
-    /// Asserts that it ended with this status.
+    /// Asserts that the command exited with this status.
     #[track_caller]
     pub fn ends_with(self, code: i32) -> Self {
         let (out, err) = (tail(&self.out), tail(&self.err));

@@ -5,18 +5,18 @@ use std::path::PathBuf;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Kit {
-    /// The host's name, also its host name.
+    /// The host name.
     pub name: String,
-    /// The directory of its net; contains `hosts/NAME`, `own` and `shared`.
+    /// The network's directory, which contains `hosts/NAME`, `own` and `shared`.
     pub base: PathBuf,
-    /// Size of a tmpfs as its disk; `None`: a directory on the machine's disk.
+    /// Size of a tmpfs used as the host's disk. `None` uses a directory on the machine's disk.
     pub disk_bytes: Option<u64>,
     /// CPUs that the whole host may use; empty for those of the test.
     pub cpus: Vec<u32>,
     pub boot_id: String,
-    /// Whether this is the net's switch, which has only a network namespace of its own.
+    /// Whether this is the network's switch, which has only a network namespace of its own.
     pub is_switch: bool,
-    /// The control groups created for it, each with the mount point and options of its hierarchy.
+    /// The cgroups created for the host, each with the mount point and options of its hierarchy.
     pub groups: Vec<GroupOf>,
 }
 
@@ -24,14 +24,14 @@ pub struct Kit {
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct GroupOf {
     pub dir: PathBuf,
-    /// Where its hierarchy is mounted.
+    /// Mount point of the cgroup's hierarchy.
     pub mounted: PathBuf,
     /// The controllers of a version 1 hierarchy; empty for version 2.
     pub controllers: String,
 }
 
 impl Kit {
-    /// As one line of text.
+    /// Serializes the description as one line of JSON.
     #[must_use]
     pub fn to_text(&self) -> String {
         let group = |group: &GroupOf| json!([text(&group.dir), text(&group.mounted), group.controllers]);

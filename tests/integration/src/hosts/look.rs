@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Init and all its descendants, with process ids of the outside. Includes processes in nested namespaces;
-/// none can escape, because init adopts orphans.
+/// Returns init and all its descendants, with their outside pids. Includes processes in nested namespaces; none can
+/// escape, because init adopts orphans.
 pub(super) fn tree(init: i32) -> Vec<Process> {
     let all = process::all();
     let mut found: Vec<Process> = all.iter().filter(|process| process.pid == init).cloned().collect();
@@ -21,7 +21,7 @@ pub(super) fn tree(init: i32) -> Vec<Process> {
     found
 }
 
-/// The outside process id of a process with this id inside.
+/// Translates a pid inside the host into the pid outside.
 pub(super) fn outside(init: i32, pid_inside: i32) -> Option<i32> {
     let namespace = |pid: i32| -> Option<PathBuf> { fs::read_link(format!("/proc/{pid}/ns/pid")).ok() };
     let own = namespace(init)?;
@@ -46,7 +46,7 @@ pub(super) fn stop_all(init: i32) {
     });
 }
 
-/// Stopped; or blocked in vfork until its stopped child calls exec, with SIGSTOP pending.
+/// Whether the process is stopped, or has SIGSTOP pending while it waits in vfork for a stopped child.
 fn is_held(process: &Process) -> bool {
     let stop_is_pending = || {
         let status = fs::read_to_string(format!("/proc/{}/status", process.pid)).unwrap_or_default();
@@ -84,7 +84,7 @@ pub fn overlap(pids: &[i32]) -> Option<String> {
     })
 }
 
-/// A path of a host as seen from outside, while the host is on.
+/// Translates a path on a host into one that the test can open. Valid while the host is on.
 pub(super) fn through(init: i32, path: &Path) -> PathBuf {
     PathBuf::from(format!("/proc/{init}/root")).join(path.strip_prefix("/").unwrap_or(path))
 }

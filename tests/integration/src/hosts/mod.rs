@@ -1,6 +1,6 @@
-//! Hosts on one machine: each has its own network, host name, mounts, processes, shared memory and control
-//! groups, and is connected to a net that can be cut. Needs root on a plain Debian; the machine's own
-//! namespaces are not changed.
+//! Virtual hosts on one machine. Each has its own network, host name, mounts, processes, shared memory and cgroups, and
+//! is connected to a network that can be partitioned. Needs root on a plain Debian. The machine's own namespaces are
+//! not changed.
 //!
 //! A host is a process tree: the *holder*, a child of the test outside of all namespaces; *init*, process 1
 //! inside; and the test's commands, started by init. The holder ends the host when the test is gone, however
@@ -29,7 +29,7 @@ pub use kit::Kit;
 pub use look::{cpus_of, overlap};
 pub use net::Net;
 
-/// Why no hosts can be created here, in one line; `None` if they can.
+/// Returns the reason why virtual hosts cannot be created here, or `None` if they can.
 #[must_use]
 pub fn what_is_missing() -> Option<String> {
     if !nix::unistd::geteuid().is_root() {

@@ -5,7 +5,7 @@ use nix::mount::{MsFlags, mount};
 use std::fs;
 use std::path::Path;
 
-/// Sets up the mounts in a mount namespace of its own.
+/// Sets up the host's mounts. The caller must be in the host's mount namespace.
 pub(super) fn make(kit: &Kit) -> Result<(), String> {
     let none = None::<&str>;
     mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).map_err(|e| format!("/: {e}"))?;
@@ -15,7 +15,7 @@ pub(super) fn make(kit: &Kit) -> Result<(), String> {
     }
     fresh("tmpfs", Path::new("/dev/shm"), "mode=1777")?;
     fresh("tmpfs", Path::new("/run"), "mode=755")?;
-    // Mounted as the top of its hierarchy, which it is in this cgroup namespace.
+    // Each cgroup is mounted as the root of its hierarchy, which it is in this cgroup namespace.
     for group in &kit.groups {
         bind(&group.dir, &group.mounted)?;
     }

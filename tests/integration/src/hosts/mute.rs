@@ -1,12 +1,13 @@
-//! A TCP proxy that loses the answer to a large request. A rule in the net cannot: it would stop the handshake too.
+//! A TCP proxy that drops the reply to a large request. A routing rule cannot do that: it would block the handshake
+//! too.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-/// Passes connections on to `target`. The first one on which the client sends more than `bytes` gets no more
-/// answers, and "muted" is printed.
+/// Forwards connections to `target`. The first connection whose client sends more than `bytes` gets no more replies,
+/// and "muted" is printed.
 pub fn serve(port: &str, target: &str, bytes: &str) {
     let limit: usize = bytes.parse().unwrap();
     let listener = TcpListener::bind(("0.0.0.0", port.parse::<u16>().unwrap())).unwrap();
@@ -32,7 +33,7 @@ pub fn serve(port: &str, target: &str, bytes: &str) {
     }
 }
 
-/// Copies each piece that `passes`, until the end of the stream.
+/// Copies the chunks that `passes` accepts, until end of file.
 fn copy(mut from: TcpStream, mut to: TcpStream, passes: impl Fn(usize) -> bool) {
     let mut buffer = [0; 1 << 14];
     while let Ok(count @ 1..) = from.read(&mut buffer) {

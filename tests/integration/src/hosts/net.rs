@@ -1,5 +1,5 @@
-//! A net: a switch in a network namespace of its own, with a wire to each host. Traffic of a cut host is
-//! dropped silently in the switch, as by a broken cable; no peer is notified.
+//! A virtual network: a switch in its own network namespace, with a veth link to each host. The switch silently drops
+//! the traffic of a host that is cut off, like a broken cable; no peer is notified.
 
 use super::groups;
 use super::host::{Host, Options};
@@ -12,21 +12,21 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use tempfile::TempDir;
 
-/// Hosts have the addresses 10.77.0.1 and up; this is the switch's.
+/// The switch's address. Hosts have the addresses 10.77.0.1 and up.
 const SWITCH: &str = "10.77.0.254";
 const HOSTS_MAX: usize = 250;
 /// Numbers of routing tables.
 const SINK: u32 = 9;
 const DELAY: u32 = 10;
 
-/// A net and its hosts.
+/// A virtual network and its hosts.
 pub struct Net {
     hosts: Vec<Host>,
     switch: Host,
-    /// The switch's rules in force, by their numbers.
+    /// The switch's active drop rules, by rule number.
     cuts: BTreeMap<u32, Vec<String>>,
     next_rule: u32,
-    /// Hosts that are prepared for [`Net::drop_inside`], and the host of each such rule in force.
+    /// Hosts that have the sink device for [`VirtualNetwork::drop_inside`], and the host of each active rule.
     sinks: BTreeSet<usize>,
     drops: Vec<usize>,
     // Dropped last: the hosts use it.
@@ -34,7 +34,7 @@ pub struct Net {
 }
 
 impl Net {
-    /// Creates a net without hosts. If impossible, prints in one line that `what` is not tested, and why.
+    /// Creates a network without hosts. If that is impossible, reports `what` as skipped, with the reason.
     #[must_use]
     pub fn make(what: &str) -> Option<Self> {
         if let Some(why) = what_is_missing() {
@@ -59,7 +59,7 @@ impl Net {
         Some(net)
     }
 
-    /// As [`Net::make`], with a host n1, n2 … for each of these options.
+    /// Like [`VirtualNetwork::create`], with a host n1, n2 … for each of these options.
     #[must_use]
     pub fn of(what: &str, options: &[Options]) -> Option<Self> {
         let mut net = Self::make(what)?;
@@ -69,13 +69,13 @@ impl Net {
         Some(net)
     }
 
-    /// As [`Net::make`], with `count` identical hosts.
+    /// Like [`VirtualNetwork::create`], with `count` identical hosts.
     #[must_use]
     pub fn of_hosts(what: &str, count: usize) -> Option<Self> {
         Self::of(what, &vec![Options::default(); count])
     }
 
-    /// Adds the next host of n1, n2 …, switched on, with an address and a wire. Returns its index.
+    /// Adds the next host (n1, n2 …), powered on and connected, and returns its index.
     pub fn add(&mut self, options: &Options) -> usize {
         let number = self.hosts.len() + 1;
         assert!(number <= HOSTS_MAX, "a net has room for {HOSTS_MAX} hosts");
@@ -108,7 +108,7 @@ impl Net {
         &self.hosts[index]
     }
 
-    /// The net's directory; all hosts see `shared` in it.
+    /// The network's directory. All hosts see its subdirectory `shared`.
     #[must_use]
     pub fn path(&self) -> &Path {
         self.base.path()
@@ -120,7 +120,7 @@ impl Net {
         self.switch.shared()
     }
 
-    /// Switches a host on again: nothing runs in it, its disk is as it was.
+    /// Powers a host on again, with no processes and its disk unchanged.
     pub fn power_on(&mut self, index: usize) {
         self.hosts[index].power_on().unwrap_or_else(|why| panic!("{why}"));
         self.sinks.remove(&index);
@@ -134,13 +134,13 @@ impl Net {
         self.cut_to(index);
     }
 
-    /// Drops what the host sends; what is sent to it arrives.
+    /// Drops the host's outgoing packets; incoming ones still arrive.
     pub fn cut_from(&mut self, index: usize) {
         let address = self.hosts[index].address().to_owned();
         self.rule(vec!["from".into(), address]);
     }
 
-    /// Drops what is sent to the host; what it sends arrives.
+    /// Drops the host's incoming packets; outgoing ones still arrive.
     pub fn cut_to(&mut self, index: usize) {
         let address = self.hosts[index].address().to_owned();
         self.rule(vec!["to".into(), address]);
@@ -166,7 +166,7 @@ impl Net {
         self.drops.push(index);
     }
 
-    /// Undoes all cuts that name the host, and the drops inside of it.
+    /// Removes all drop rules that name the host, and those inside the host.
     pub fn heal(&mut self, index: usize) {
         let address = self.hosts[index].address().to_owned();
         let ours: Vec<u32> = self
@@ -184,7 +184,7 @@ impl Net {
         }
     }
 
-    /// Delays packets between hosts of different groups by this time in each direction. Once for a net.
+    /// Delays packets between hosts of different groups by this time in each direction. Call at most once per network.
     pub fn delay_between(&self, groups: &[&[usize]], delay_ms: u32) {
         let line =
             self.switch.ask(beside_this_test().join("dc-host")).words(&format!("delay line {delay_ms}"));
@@ -197,7 +197,7 @@ impl Net {
             let others = groups.iter().filter(|other| *other != group).flat_map(|other| other.iter());
             for (from, to) in others.flat_map(|to| group.iter().map(move |from| (*from, *to))) {
                 let (from, to) = (self.hosts[from].name(), self.hosts[to].address());
-                // After all cuts.
+                // This priority comes after all drop rules.
                 lines.push(format!("rule add pref 30000 iif {from} to {to} lookup {DELAY}"));
             }
         }
@@ -211,7 +211,7 @@ impl Net {
         self.cuts.insert(number, words);
     }
 
-    /// Connects a host to the switch. The wire disappears with the host.
+    /// Connects a host to the switch. The link disappears with the host.
     fn wire(&self, index: usize) {
         let host = &self.hosts[index];
         let (name, address, init) = (host.name(), host.address(), host.init());

@@ -1,5 +1,5 @@
-//! What ssh does for `dcrun --hostfile`: a server that runs commands in its host, and the client that asks it.
-//! The command has the connection as standard input and error, so that a lost client is the end of its input.
+//! A stand-in for ssh in `dcrun --hostfile`: a server that runs commands on its host, and its client. The connection is
+//! the command's standard input and error, so a lost client shows as end of input.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -14,7 +14,7 @@ pub fn serve() {
     println!("listening");
     for mut stream in listener.incoming().flatten() {
         std::thread::spawn(move || {
-            // What follows the line is the command's own: nothing may be read ahead.
+            // Read byte by byte: everything after this line is the command's input.
             let mut line = Vec::new();
             let mut byte = [0];
             while stream.read(&mut byte).is_ok_and(|count| count == 1) && byte != *b"\n" {

@@ -12,20 +12,20 @@ pub(super) type Began = Result<i32, String>;
 
 #[derive(Default)]
 pub(super) struct State {
-    /// Init's process id, as seen from outside.
+    /// Init's pid, as seen from outside.
     pub(super) init: Option<i32>,
-    /// Its control groups: directory and controllers.
+    /// The host's cgroups: directory and controllers.
     pub(super) groups: Vec<(String, String)>,
-    /// Whether it is ready, or why it failed.
+    /// Whether the host is ready, or why its setup failed.
     pub(super) ready: Option<Result<(), String>>,
-    /// By request number: the process id inside, or why it did not start.
+    /// By request number: the pid inside the host, or why the command did not start.
     pub(super) began: BTreeMap<u64, Began>,
     /// By request number: the exit status as a shell shows it.
     pub(super) ended: BTreeMap<u64, i32>,
     pub(super) is_off: bool,
 }
 
-/// Shared by a host and the commands that run in it.
+/// The reports of a host's init, shared by the host and the commands that run on it.
 #[derive(Clone, Default)]
 pub(super) struct Reports {
     shared: Arc<(Mutex<State>, Condvar)>,
@@ -61,7 +61,7 @@ impl Reports {
         self.within(DEADLINE, &mut look)
     }
 
-    /// As [`Reports::until`], with another deadline.
+    /// Like [`InitReports::wait_until`], with a custom deadline.
     pub(super) fn within<T>(&self, limit: Duration, mut look: impl FnMut(&State) -> Option<T>) -> Option<T> {
         let start = Instant::now();
         let mut state = self.shared.0.lock().unwrap();

@@ -40,7 +40,7 @@ pub fn talk(to: &str) {
             Err(error) => broken("read", &error),
         }
         println!("{number}");
-        // No hurry: it only matters that the count goes on.
+        // The rate is unimportant: tests only check that the count advances.
         std::thread::sleep(Duration::from_millis(5));
     }
 }

@@ -4,7 +4,8 @@ use crate::text;
 use dc_integration::{Cluster, Plan, Small, until};
 use std::fs;
 
-/// Logs its summary and input. It then hangs while the file `hang` exists, and fails if `fail` does.
+/// An alarm command that logs its summary and input. It then hangs while the file `hang` exists, and fails if `fail`
+/// exists.
 pub const COMMAND: &str = r#"command = '''
     cat >>input; echo "$DC_ALARM_EVENT $DC_ALARM_CONDITION $DC_ALARM_SUBJECTS" >>alarms; echo "$DC_ALARM_SUMMARY" >summary
     while [ -e hang ]; do sleep 0.05; done; [ ! -e fail ]'''"#;
@@ -62,7 +63,7 @@ fn each_begin_and_end_is_reported_once_also_across_a_restart() {
         !small.path("injected").exists() && ok(&small, "dcctl", &["alarms"]).contains("node-drained  n2")
     );
 
-    // The answer to a drain follows all earlier records to the disk.
+    // The reply to a drain implies that all earlier records are on disk.
     ok(&small, "dcctl", &["drain", "n1"]);
     small.kill_dcsched();
     small.start_dcsched();

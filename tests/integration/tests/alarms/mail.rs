@@ -8,10 +8,10 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::sync::{Arc, Mutex};
 
-/// As Exim, it demands a domain. It refuses `nobody@`, and never answers for `hangs@`.
+/// A fake SMTP server. Like Exim, it requires a domain. It refuses `nobody@`, and never replies for `hangs@`.
 struct MailServer {
     address: SocketAddr,
-    /// Of each mail the accepted RCPT commands, then its lines as they were sent.
+    /// For each mail: the accepted RCPT commands, then its lines as they were sent.
     mails: Arc<Mutex<Vec<String>>>,
 }
 

@@ -30,7 +30,7 @@ fn text(path: impl AsRef<Path>) -> String {
     fs::read_to_string(path).unwrap_or_default()
 }
 
-/// Gives `dcsched` the arguments of dcsched-backup.service, with a test's dc.toml and directory.
+/// Adds the arguments of dcsched-backup.service to a `dcsched` command, with the test's dc.toml and directory.
 fn as_backup_unit<'a>(dcsched: Order<'a>, config: &Path, dir: &Path) -> Order<'a> {
     let unit = text(root().join("contrib/systemd/dcsched-backup.service"));
     let words = unit.lines().find_map(|line| line.strip_prefix("ExecStart=/usr/local/bin/dcsched ")).unwrap();

@@ -5,7 +5,7 @@ use dc_integration::hosts::{Ended, Inside, Options};
 use dc_integration::{Cluster, Plan, until};
 use std::fs;
 
-/// Saves a checkpoint and waits, or goes on from one; it logs which.
+/// A kernel that saves a checkpoint and waits, or resumes from one, and logs which it did.
 const KERNEL: &str = r#"
     if from=$(dcspool restore); then echo "$DC_SUBTASK goes on from $from" >>ran; exit; fi
     echo "state$DC_SUBTASK" | dcspool save --step 1; echo "$DC_SUBTASK begins" >>ran
@@ -77,7 +77,8 @@ fn failed_transfers_keep_the_good_archive(cluster: &Cluster, vault: usize) {
     cluster.host(vault).sh("rm filler").run().ends_with(0);
 }
 
-/// The head and the nodes `lost` are destroyed; the other nodes are only rebooted. Gives the kernel's later lines.
+/// Destroys the head and the nodes `lost`, and only reboots the other nodes. Returns the lines that the kernel logs
+/// afterwards.
 fn lose_site(keep: &'static str, lost: &[usize], has_faults: bool) -> Option<Vec<String>> {
     has("/usr/sbin/sshd", "backups by ssh").then_some(())?;
     let plan = Plan { first_node: 1, tables: BACKUP.to_owned(), ..Plan::new(3, 1).keep(keep) };

@@ -43,7 +43,7 @@ impl Audit {
         last
     }
 
-    /// Waits until each member has all records, books and keys that any member has.
+    /// Waits until each member has all records, accounting rows and keys that any member has.
     #[track_caller]
     pub fn members_agree(&mut self, heads: &Heads) {
         self.journals_agree(heads);
@@ -64,7 +64,7 @@ impl Audit {
         }
     }
 
-    /// The books, the keys, and the epochs in the logs.
+    /// Compares the accounting databases, the keys, and the epochs in the logs.
     #[track_caller]
     pub fn files_agree(heads: &Heads) {
         let mut books = HEADS.map(|head| books(heads, head));
@@ -121,7 +121,7 @@ fn epochs(log: &str, words: &str) -> Vec<u64> {
     log.lines().filter(|line| line.contains(words)).filter_map(epoch).collect()
 }
 
-/// No epoch was led twice, and no node has gone back to an earlier one.
+/// Asserts that no epoch had two leaders, and that no node went back to an earlier epoch.
 #[track_caller]
 fn epochs_have_one_leader(heads: &Heads) {
     let of_node = |node| epochs(&heads.dcd(node).err(), "registered");

@@ -1,4 +1,4 @@
-//! Users' keys that come and go by tokens. Each key has a state directory of its own on the login host.
+//! Adds and removes users' keys with tokens. Each key has its own state directory on the login host.
 
 use crate::{on_leader, sh};
 use dc_integration::Heads;

@@ -1,5 +1,5 @@
-//! Short jobs from submitters and from cron. Each submission is noted in the file `told` with its outcome, and
-//! each run in the file `ran`.
+//! Short jobs from submitters and from cron. Each submission is logged in the file `told` with its outcome, and each
+//! run in the file `ran`.
 
 use crate::{out, read, script, write};
 use dc_integration::Heads;
@@ -54,7 +54,7 @@ impl Submitters {
         Self::start_with(heads, count, pause_s, "")
     }
 
-    /// With these options of dcbatch.
+    /// Starts the submitters with these options of dcbatch.
     pub fn start_with(heads: &Heads, count: usize, pause_s: f64, options: &str) -> Self {
         let one = |number| {
             let text = format!(
@@ -108,9 +108,8 @@ pub fn until_run(heads: &Heads, names: &[String]) {
     });
 }
 
-/// Waits for an empty queue. Then each acknowledged job must be in the books once, under its number, and have
-/// run once. Any other job must have done both or neither. Returns the numbers of acknowledged and of failed
-/// submissions.
+/// Waits for an empty queue. Each acknowledged job must then be in the accounting once, under its id, and have run
+/// once. Any other job must have done both or neither. Returns the numbers of acknowledged and of failed submissions.
 #[track_caller]
 pub fn check(heads: &Heads) -> (usize, usize) {
     heads.until("an empty queue", || out(heads, "dcqueue -h").is_empty().then_some(()));

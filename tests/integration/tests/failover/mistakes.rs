@@ -1,4 +1,4 @@
-//! An operator's mistakes on one head. Each is named in a line, and the other heads go on.
+//! An operator's mistakes on one head. Each is reported in one line, and the other heads keep working.
 
 use crate::audit::Audit;
 use crate::{is_refused, load, others, plan, read, run_job, sh, write};

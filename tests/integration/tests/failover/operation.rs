@@ -38,7 +38,7 @@ fn an_existing_cluster_turns_it_on_and_off_with_its_jobs() {
     audit.members_agree(&heads);
     work.is_undisturbed(&heads);
 
-    // The head that goes on alone lacks the newest job and key when it turns fail-over off.
+    // The head that continues alone lacks the newest job and key when it turns fail-over off.
     heads.stop_dcsched(1);
     run_job(&heads, "together");
     keys::is_used(&heads, &used);
@@ -66,7 +66,7 @@ fn an_existing_cluster_turns_it_on_and_off_with_its_jobs() {
     run_job(&heads, "together-again");
     heads.add_member(1, 2);
     heads.until_settled();
-    // The commands that began with one address look for their scheduler there.
+    // Commands that started with one address look for their scheduler there.
     make_leader(&heads, 1);
     work.finish(&heads);
     load::check(&heads);

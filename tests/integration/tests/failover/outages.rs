@@ -91,7 +91,7 @@ fn jobs_go_on_when_one_of_three_sites_is_lost() {
     let entries = heads.ledger.entries();
     for first in &entries[..6] {
         let last = entries.iter().rfind(|entry| entry.subtask == first.subtask).unwrap();
-        // A lost rank goes on from the copy of its checkpoint at another site.
+        // A lost rank resumes from the copy of its checkpoint at another site.
         let is_right = if first.host == lost { last.host != lost && last.from > 0 } else { last == first };
         assert!(is_right && last.has_ended, "{first:?}\n{last:?}\n{}", heads.said());
     }

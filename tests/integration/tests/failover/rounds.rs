@@ -20,7 +20,7 @@ enum Fault {
     /// The host is switched off, and returns without the data of dcsched and etcd.
     HostErased,
     Frozen,
-    /// Its member of etcd is frozen too.
+    /// The whole host is frozen, including its etcd member.
     HostFrozen,
     CutFromNodes,
     CutFromEtcd,
@@ -153,7 +153,7 @@ impl Trial {
             self.audit.read(&self.heads, old);
         }
         let muted = (fault == AnswerLost).then(|| self.lose_answer(old, &format!("muted{round}")));
-        // The fault hits this command at some point of its way.
+        // The fault hits this command at an arbitrary stage.
         let untrust = sh(&self.heads, old, &format!("dcsched untrust client {gone}")).start();
         std::thread::sleep(Duration::from_millis(self.random.below(100)));
         println!("{}: round {round}: {fault:?} on {}", time(), self.heads.host(old).name());

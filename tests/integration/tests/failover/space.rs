@@ -59,7 +59,7 @@ fn a_full_etcd_is_named_and_disarmed_when_it_has_room() {
     assert_eq!(sh("ctl alarm list").ends_with(0).out(), "");
 }
 
-/// Runs shell lines on the first head, with the function `ctl`; gives whether they succeed.
+/// Runs shell lines on the first head, with the function `ctl`, and returns whether they succeed.
 fn succeeds(heads: &Heads, text: &str) -> bool {
     let files = "--cacert etcd/ca.pem --cert etcd/member.pem --key etcd/member.key";
     let ctl = format!("ctl() {{ etcdctl --endpoints https://n2:{} {files} \"$@\"; }}", Etcd::PORT);

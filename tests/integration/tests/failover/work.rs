@@ -6,12 +6,12 @@ use dc_integration::hosts::Inside;
 use dc_integration::ledger::Entry;
 use dc_integration::{DEADLINE, Heads, built, root};
 
-/// The script, the two ranks of its first step, and the two of the dcrun.
+/// Processes that run from the start: the script, the two ranks of its first step, and the two of the dcrun.
 const RUNNING: usize = 5;
-/// The script's second step, the dependent job and the held one.
+/// Processes that start later: those of the script's second step, the dependent job and the held job.
 const LATER: usize = 4;
 
-/// Prints numbered lines until the end, and notes their number.
+/// A script that prints numbered lines until the end, and logs their count.
 const PRINTS: &str = r#"begin attached
 n=0
 until [ -e end ]; do echo "$task $((n += 1))"; work 1; done
@@ -29,7 +29,7 @@ end";
 pub struct Work {
     dcrun: Inside,
     held: String,
-    /// The processes as they began.
+    /// The ledger entries of the processes at their start.
     first: Vec<Entry>,
 }
 
@@ -72,7 +72,7 @@ impl Work {
         heads.until("the second step", || (!read(heads, "stepping").is_empty()).then_some(()));
     }
 
-    /// Lets all jobs end, and checks their processes, output and books.
+    /// Lets all jobs end, and checks their processes, output and accounting.
     #[track_caller]
     pub fn finish(self, heads: &Heads) {
         self.is_undisturbed(heads);

@@ -22,7 +22,7 @@ pub struct Booted {
 }
 
 impl Booted {
-    /// Prints why, if there can be none.
+    /// Boots the named hosts. Reports a skip and returns `None` if that is impossible.
     pub fn start(what: &str, names: &'static [&'static str]) -> Option<Self> {
         let needed = [
             "/usr/lib/systemd/systemd",
@@ -82,7 +82,7 @@ impl Booted {
         self.systems[index] = None;
     }
 
-    /// A power cut, after which the host boots as a bare one.
+    /// Cuts a host's power and wipes its disk, so that it boots as a bare host.
     pub fn destroy(&mut self, name: &str) {
         self.power_off(name);
         let host = self.net.host(self.index(name));
@@ -100,7 +100,7 @@ impl Booted {
         self.start_as(user, name, line).finish_within(PATIENCE)
     }
 
-    /// The output of root's command, which must succeed.
+    /// Runs a command as root, asserts success, and returns its output.
     #[track_caller]
     pub fn run(&self, name: &str, line: &str) -> String {
         self.run_as("root", name, line).ends_with(0).out

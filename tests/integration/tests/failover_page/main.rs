@@ -55,7 +55,8 @@ impl Cluster {
         self.page.types_on(&self.hosts, BARE, 0, |it| it == name);
     }
 
-    /// Asserts that a user and root can work on each of these hosts, that no job is lost, and that the long one runs on.
+    /// Asserts that a user and root can work on each of these hosts, that no job is lost, and that the long job still
+    /// runs.
     fn serves(&mut self, names: &[&str]) {
         for name in names {
             let job = format!("job{}", self.jobs.len());
@@ -120,7 +121,7 @@ impl Cluster {
         assert!(lines.trim().parse::<u32>().unwrap() < 200, "{lines} warnings of etcd");
     }
 
-    /// Users can read no secret, and etcd serves no client without a certificate.
+    /// Asserts that users can read no secret, and that etcd serves no client without a certificate.
     fn keeps_secrets(&self) {
         for head in HEADS {
             let readable = "find /etc/dc/etcd /var/lib/dc -type f -readable 2>/dev/null | sort";

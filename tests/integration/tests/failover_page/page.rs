@@ -58,7 +58,7 @@ impl Page {
         self.types_on(hosts, section, example, |_| true);
     }
 
-    /// As [`Page::types`], on some of the hosts.
+    /// Like [`FailoverPage::run_example`], on the chosen hosts only.
     pub fn types_on(
         &mut self,
         hosts: &Booted,

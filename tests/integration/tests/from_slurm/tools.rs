@@ -20,7 +20,7 @@ fn goes_through_all_outcomes(tool: &str, setup: &str) {
     println!("trust: {tool}: 4 outcomes");
 }
 
-/// With the Python environment of tools/workflow-tools.
+/// Checks a tool in the Python environment of tools/workflow-tools.
 fn from_pypi(tool: &str) {
     let Ok(environment) = std::env::var("DC_WORKFLOW_TOOLS") else {
         dc_kit::skip!("{tool} is not installed (tools/workflow-tools)");

@@ -1,4 +1,4 @@
-//! `dcrun --attach`: a watcher ends alone, and output that a dcrun has not got fails it.
+//! `dcrun --attach`: a watcher can exit without affecting the job, and a dcrun fails if it missed output.
 
 use super::{ended, row, submitted};
 use dc_integration::process::{self, signal};
@@ -41,7 +41,7 @@ fn until_exists(small: &Small, name: &str) {
 #[test]
 fn only_ctrl_c_of_a_watcher_stops_a_script() {
     let small = Small::start();
-    // bash goes on after SIGINT if the program that it waits for has caught that.
+    // bash continues after SIGINT if the program that it waits for has caught the signal.
     fs::write(small.path("job"), format!("#!/bin/bash\nsh -c 'trap exit INT; {WAITS}'\ntouch next\n"))
         .unwrap();
     assert_eq!(small.said("dcbatch", &["--parsable", "job"]).1, "1\n");

@@ -94,8 +94,8 @@ fn nodes_and_commands_leave_a_frozen_scheduler_for_its_successor() {
     cluster.dcd(2).says("n1:7100: its epoch is 1, and epoch 2 was seen already");
 }
 
-/// Starts a command whose first scheduler takes the request that has this word, but whose answer is lost. A second
-/// address is given; nothing answers there until [`take_over`].
+/// Starts a command whose first scheduler accepts the request containing `word`, but whose reply is lost. The command
+/// has a second address, where nothing listens until [`take_over`].
 fn with_lost_answer(small: &Small, name: &str, args: &[&str], word: &str) -> (Child, UnixStream) {
     let [first, second] = ["first", "second"].map(|name| small.path(name));
     [&first, &second].into_iter().for_each(|path| drop(fs::remove_file(path)));

@@ -1,4 +1,4 @@
-//! Clients that last, through a real fail-over for each way in which a leader fails.
+//! Long-lived clients across a real fail-over, for each way in which a leader fails.
 
 use dc_integration::fixtures::python_with;
 use dc_integration::hosts::Inside;
@@ -8,7 +8,7 @@ use nix::sys::signal::Signal;
 use serde_json::Value;
 use std::fs;
 
-/// One call in each round, on workers that stay.
+/// A Python program that makes one call per round, on persistent workers.
 const EXECUTOR: &str = "
 import os, time
 from dc import Executor

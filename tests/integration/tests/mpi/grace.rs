@@ -1,5 +1,5 @@
-//! A program that saves at a signal has its grace, whatever stands in front of it. The grace is longer than a test's
-//! deadline, so each test also shows that the wait ends with the last process.
+//! A program that checkpoints on a signal gets its grace period, whatever wraps it. The grace period is longer than a
+//! test's deadline, so each test also shows that the wait ends with the last process.
 
 use super::own_files::{cluster, place_with};
 use dc_integration::wait::until;
@@ -9,7 +9,7 @@ use std::fs;
 
 const GRACE: &str = "3000";
 
-/// Runs the script by dcrun, stops that by the signal, and checks that both ranks have saved and said so.
+/// Runs the script with dcrun, stops dcrun with the signal, and asserts that both ranks saved and reported it.
 #[track_caller]
 fn both_save(place: &Scratch, options: &str, script: &str, signal: Signal) {
     let dcrun = place.dcrun(&format!("--oversubscribe {options} bash -c")).arg(script).env("DC_GRACE", GRACE);

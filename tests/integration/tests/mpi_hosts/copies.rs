@@ -7,7 +7,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
 const NOT_COPIED: &str = "are not copied to another node";
-/// Every subtask notes its host, and has its number and attempt as its result.
+/// A kernel in which every subtask logs its host, and has its number and attempt as its result.
 const RESULTS: &str = "hostname >on.$DC_SUBTASK; echo $DC_SUBTASK $DC_ATTEMPT";
 const MERGED: &str = "--result=stdout --merge concat:merged";
 
@@ -24,7 +24,7 @@ fn read(cluster: &Cluster, name: &str) -> String {
     fs::read_to_string(cluster.net.shared().join(name)).unwrap_or_default()
 }
 
-/// The index of the host that a subtask has noted.
+/// Returns the index of the host that a subtask has logged.
 fn host_of(cluster: &Cluster, subtask: u32) -> usize {
     let noted = || read(cluster, &format!("on.{subtask}")).trim().strip_prefix('n')?.parse::<usize>().ok();
     until("the subtask's host", noted) - 1
@@ -36,7 +36,7 @@ fn until_copied(cluster: &Cluster, pattern: &str) {
     until("a copy", || (1..4).any(|index| cluster.host(index).sh(&list).run().code == 0).then_some(()));
 }
 
-/// Runs a detached job until it waits for its merge; gives its number.
+/// Runs a detached job until it waits for its merge, and returns its id.
 fn computed(cluster: &Cluster) -> String {
     let options = format!("--detach -n 2 -N 2 -e /dev/null {MERGED}");
     let id = dcrun(cluster, &options, RESULTS).run().ends_with(0).out;

@@ -1,4 +1,4 @@
-//! Results that come by MPI, with the dcgather that `tools/gather --debug` has built for each MPI.
+//! Gathering results over MPI, with the dcgather that `tools/gather --debug` has built for each MPI.
 
 use dc_integration::cluster::field;
 use dc_integration::commands::directory;
@@ -57,7 +57,7 @@ fn finish(cluster: &Cluster, dcrun: Inside) -> String {
     said
 }
 
-/// Otherwise the root might have read all data itself.
+/// Asserts that both hosts had data; otherwise the root might have read all of it itself.
 fn assert_both_hosts_had_data(said: &str) {
     for host in ["n1", "n2"] {
         assert!([0, 2].iter().any(|subtask| said.contains(&format!("on {host} {subtask}"))), "{said}");
@@ -71,7 +71,7 @@ fn gathered(cluster: &Cluster) -> Value {
     events.find(|event| event["event"] == "gathered").unwrap()
 }
 
-/// Waits until the latest job of this name is in this state; gives its number.
+/// Waits until the latest job of this name is in this state, and returns its id.
 fn until_job(cluster: &Cluster, name: &str, state: &str) -> String {
     until(&format!("{name} is {state}"), || {
         let job = cluster

@@ -89,7 +89,7 @@ fn two_gangs_share_a_host_and_listen_on_loopback_only() {
         until("four ranks", || gangs.iter().all(|(gang, _)| gang.out().lines().count() == 2).then_some(()));
         let ports = cluster.host(0).sh("ss -Hltn").run().ends_with(0).out;
         assert!(ports.lines().all(|line| line.contains(" 127.0.0.1:")), "{mpi}: {ports}");
-        // The second goes on talking after the first has removed its files.
+        // The second gang keeps communicating after the first has removed its files.
         for (gang, go) in gangs {
             fs::write(go, "").unwrap();
             gang.finish().ends_with(0);

@@ -5,7 +5,7 @@ use dc_host::cgroup::homes;
 use dc_integration::{Scratch, Small, until};
 use std::fs;
 
-/// Asks for all CPUs, and prints how many it has then, and how many it was given.
+/// A script that tries to use all CPUs, and prints how many it then has and how many it was assigned.
 const WIDEN: &str = "unset OMP_NUM_THREADS; echo $(taskset -c 0-1023 nproc) $(nproc)";
 const TAKE_40M: &str = "dd if=/dev/zero of=/dev/null bs=40M count=1 status=none";
 

@@ -14,7 +14,7 @@ fn write(path: PathBuf, text: &str) {
     fs::write(path, text).unwrap();
 }
 
-/// Two NVIDIA cards, GPU-a on NUMA node 1 and GPU-b on node 0, whose device files are harmless ones.
+/// Fakes two NVIDIA cards, GPU-a on NUMA node 1 and GPU-b on node 0, with harmless device files.
 fn nvidia(root: &Path) {
     write(root.join("dev/nvidiactl"), "");
     for (minor, (name, numa, file)) in

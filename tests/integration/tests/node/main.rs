@@ -23,7 +23,7 @@ fn node_in(small: &Small, name: &str, state: &str) -> Value {
     until(state, || small.rows("dcinfo", &["-t", state], "nodes").into_iter().find(|row| row["name"] == name))
 }
 
-/// Whether control groups can be made here; says so if a test is skipped.
+/// Whether cgroups can be created here. Reports a skip if not.
 fn can_enforce() -> bool {
     let can = dc_host::cgroup::homes::of_node(Enforced::ALL, false) == Enforced::ALL;
     if !can {

@@ -1,10 +1,10 @@
-//! More memory after it was too little.
+//! Retries with more memory after an out-of-memory kill.
 
 use super::{add_node, can_enforce, dcrun, node_in};
 use dc_integration::{Scratch, Small};
 use std::fs;
 
-/// Prints its memory, and takes so many MiB.
+/// Returns a script that prints its memory limit and allocates this many MiB.
 fn taking(mib: u32) -> String {
     format!("echo $DC_MEM; dd if=/dev/zero of=/dev/null bs={mib}M count=1 status=none")
 }

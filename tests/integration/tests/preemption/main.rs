@@ -43,7 +43,7 @@ impl Site {
         within(DEADLINE, look).unwrap_or_else(|| panic!("it did not happen\n{}", story()))
     }
 
-    /// Waits for exactly so many notes of a kind.
+    /// Waits for exactly `count` logged lines that start with `word`.
     #[track_caller]
     fn notes(&self, word: &str, count: usize) -> Vec<Note> {
         self.until(|| {
@@ -61,21 +61,21 @@ impl Site {
         self.until(|| self.sh(&format!("dcctl explain {job}")).contains(part).then_some(()));
     }
 
-    /// Submits an urgent script that runs until [`Site::finish`].
+    /// Submits an urgent script that runs until [`PreemptionCluster::finish`].
     fn urgent(&self, options: &str) -> String {
         self.sh(&format!(
             "dcbatch --parsable -p urgent {options} --wrap 'until [ -e go ]; do sleep 0.1; done'"
         ))
     }
 
-    /// Lets all jobs end; gives these columns of a job's books.
+    /// Lets all jobs end, and returns these columns of a job's accounting.
     fn finish(&self, job: &str, columns: &str) -> String {
         self.sh("touch go");
         self.until(|| self.sh("dcqueue -h").is_empty().then_some(()));
         self.sh(&format!("dcacct -nPX -j {job} -o {columns}"))
     }
 
-    /// Starts anew without notes.
+    /// Removes the log and the file `go`, for the next case.
     fn clear(&self) {
         self.sh("rm go notes");
     }
@@ -103,7 +103,7 @@ fn scripts_steps_tasks_and_subtasks_go_on_from_the_checkpoints_that_they_were_as
         site.clear();
     }
 
-    // One of three subtasks or tasks makes room, and goes on at once on the core that is free. No restart is allowed.
+    // One of three subtasks or tasks is preempted, and resumes at once on the free core. No restart is allowed.
     for (command, says) in [
         ("dcrun --detach --restarts 0 -n 3 ./kernel", "was preempted by job"),
         ("dcbatch --parsable -o dc-%A.out -a 1-3 --wrap ./kernel", "is preempted by job"),
@@ -120,7 +120,7 @@ fn scripts_steps_tasks_and_subtasks_go_on_from_the_checkpoints_that_they_were_as
         site.clear();
     }
 
-    // An item is not to blame for its worker's preemption.
+    // A worker's preemption does not count against its item.
     let worker = "read x; touch read; until [ -e go ]; do sleep 0.1; done; echo $x$x";
     site.sh("echo a >items");
     let dcrun =

@@ -11,7 +11,7 @@ const QUEUES: &str = "[[queues]]\nname = 'main'\npreempt_grace = '0s'\n[[queues]
 pub struct OneHost(pub Small);
 
 impl OneHost {
-    /// `keys`: further lines of `[node]`.
+    /// Starts the cluster. `keys` are extra lines of `[node]`.
     pub fn start(nodes: usize, cores: usize, keys: &str) -> Self {
         let mut small = Small::without_nodes();
         small.kill_dcsched();
@@ -31,7 +31,7 @@ impl OneHost {
         site
     }
 
-    /// The output of a command of dc that succeeds.
+    /// Runs a dc command, asserts success, and returns its output.
     #[track_caller]
     pub fn ask(&self, line: &str) -> String {
         self.run(&line.split_whitespace().collect::<Vec<_>>())
@@ -44,7 +44,7 @@ impl OneHost {
         out.trim().to_owned()
     }
 
-    /// Gives the job's number.
+    /// Submits a script, and returns the job id.
     #[track_caller]
     pub fn submit(&self, options: &str, script: &str) -> String {
         let words = ["dcbatch", "--parsable", "--wrap", script].into_iter().chain(options.split_whitespace());
@@ -65,7 +65,7 @@ impl OneHost {
         assert!(came.is_some(), "{what}: not in time\n{}", self.ask("dcqueue --all"));
     }
 
-    /// Waits for the end of a job, and gives these columns of its books.
+    /// Waits for a job to end, and returns these columns of its accounting.
     #[track_caller]
     pub fn books(&self, job: &str, columns: &str) -> String {
         self.until(&format!("the end of job {job}"), || {

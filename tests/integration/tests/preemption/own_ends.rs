@@ -1,11 +1,11 @@
-//! Scripts that end while the dcd of their node stands still, so that every stop comes too late for them.
+//! Scripts that end while their node's dcd is stopped, so that every stop request comes too late for them.
 
 use super::one_host::OneHost;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::path::Path;
 
-/// Lets a dcd go on, also after a panic.
+/// Resumes a stopped dcd on drop, also after a panic.
 struct StoppedDaemon(Pid);
 
 impl Drop for StoppedDaemon {
@@ -16,7 +16,7 @@ impl Drop for StoppedDaemon {
 
 struct Case {
     options: &'static str,
-    /// The rest of its first run; a later run does nothing.
+    /// The rest of the script's first run; a later run does nothing.
     script: &'static str,
     /// The command that stops job J; none in a queue that is preempted.
     stop: &'static str,
@@ -28,7 +28,7 @@ const fn case(options: &'static str, script: &'static str, stop: &'static str, b
     Case { options, script, stop, books }
 }
 
-/// They end before they are stopped.
+/// Scripts that end before they are stopped.
 const FINISHED: &[Case] = &[
     case("", "true", "", "completed|0|0"),
     case("", "exit 3", "", "failed|0|0"),
@@ -42,13 +42,13 @@ const FINISHED: &[Case] = &[
     case("-p safe -a 1", "true", "dccancel J", "completed|0|0"),
     case("-p safe -a 1", "exit 3", "dccancel J_1", "failed|0|0"),
     case("-p safe -a 1", "exit 3", "dcctl requeue J_1", "failed|0|0"),
-    // These stop themselves.
+    // These scripts stop themselves.
     case("-p safe", "dccancel $DC_JOB_ID", "", "cancelled|0|0"),
     case("-p safe", "dcctl requeue $DC_JOB_ID", "", "completed|0|1"),
     case("-p safe -a 1", "dccancel ${DC_JOB_ID}_1", "", "cancelled|0|0"),
 ];
 
-/// They end with status 0 after the stop has taken a step from them, and before their own signal.
+/// Scripts that exit with 0 after the stop has killed one of their steps, and before their own signal.
 const CUT_SHORT: &[Case] = &[
     case("-N 2", "srun -N 1 -n 1 -w n2 sh -c 'echo >>steps; exec sleep 999'; true", "", "completed|1|1"),
     case(

@@ -30,7 +30,7 @@ fn dcrun_shows_its_job_with_a_restart_and_to_its_end() {
     assert_eq!(get(&web, &format!("{key}/output/{}", files["files"][3]["index"]))["text"], "block 3\n");
 
     scratch.write("go", "");
-    // Only the job's last records tell this, and its directory is removed at once.
+    // Only the job's last records show its end, and its directory is removed at once.
     let ended = becomes(&web, &format!("{key}/events"), "/job/state", "completed");
     assert_eq!(
         (&ended["subtasks"]["state"], &ended["job"]["report"]["restarts"]),
@@ -78,7 +78,7 @@ fn a_users_job_is_signalled_cancelled_resumed_and_exported() {
     becomes(&web, &format!("{key}/events"), "/subtasks/attempt/0", 2);
     scratch.write("go", "");
     job.finish().ends_with(0);
-    // The log tells the success: the journal was removed without its last records.
+    // The success comes from the log: the journal was removed without its last records.
     assert_eq!(becomes(&web, &key, "/state", "completed")["subtasks_done"], 1);
     server.signal(nix::sys::signal::Signal::SIGTERM);
     server.finish().ends_with(0);

@@ -23,7 +23,7 @@ fn get(web: &Web, route: &str) -> Value {
     answer.json()
 }
 
-/// Waits until a part of a route's answer has this value; gives the answer.
+/// Polls a route until the JSON at `pointer` has this value, and returns the response.
 #[track_caller]
 fn becomes(web: &Web, route: &str, pointer: &str, wanted: impl Into<Value>) -> Value {
     let (wanted, mut last) = (wanted.into(), Value::Null);

@@ -1,4 +1,4 @@
-//! dcweb with other people's programs; tools/rest-tools provides them.
+//! dcweb with third-party programs, which tools/rest-tools provides.
 
 use crate::{get, submit_blocks};
 use dc_integration::http::{Web, exchange};

@@ -1,4 +1,4 @@
-//! dc-failures(7).
+//! Checks the behaviour that dc-failures(7) describes.
 
 use super::*;
 use dc_integration::process::{self, Process};
@@ -7,7 +7,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 const LEASE: &str = "lease = \"3s\"";
 
-/// By SIGSTOP, or in the freezer.
+/// Whether a process is paused, by SIGSTOP or by the cgroup freezer.
 pub fn is_paused(pid: i32) -> bool {
     let file = |name: &str| fs::read_to_string(format!("/proc/{pid}/{name}")).unwrap();
     let group = file("cgroup").lines().find_map(|line| Some(line.strip_prefix("0::")?.to_owned()));

@@ -9,7 +9,7 @@ use std::time::Instant;
 
 const STUBBORN: &str = "trap '' TERM; echo $$ >>began; until [ -e go ]; do sleep 0.05; done";
 
-/// Submits a job of dcrun that runs the file `kernel`; gives its number and the standard error.
+/// Submits a detached job that runs the file `kernel`, and returns its id and dcrun's standard error.
 fn detach(small: &Small, options: &str) -> (String, String) {
     let args: Vec<_> = options.split_whitespace().chain(["--detach", "-o", "none", "sh", "kernel"]).collect();
     let (status, out, err) = small.said("dcrun", &args);

@@ -1,4 +1,4 @@
-//! Compares the ledger of a run under faults with the jobs' states, books and output.
+//! Compares the ledger of a run under faults with the jobs' states, accounting and output.
 
 use crate::faults::{Absence, Kind, Submitted, TASKS};
 use crate::site::LEASE_MS;
@@ -38,7 +38,7 @@ impl<'a> Audit<'a> {
         Self { cluster, absences, entries, books: cluster.books().unwrap() }
     }
 
-    /// Panics with all that is wrong; else returns counts of what has happened.
+    /// Panics with all violations; otherwise returns counts of what happened.
     pub fn check(&self, jobs: &[Submitted]) -> String {
         let mut wrongs = dc_integration::ledger::wrongs(&self.entries);
         let journal = self.cluster.journal();
@@ -207,7 +207,7 @@ impl<'a> Audit<'a> {
         self.entries.iter().all(|entry| entry.job != name || entry.alive_ns <= at_ns)
     }
 
-    /// The last run of a task has finished, and each earlier one has lost a node or was preempted.
+    /// Checks that the last run of a task finished, and that each earlier one lost a node or was preempted.
     fn repeats(&self, runs: &[&Entry]) -> Result<(), String> {
         ensure!(runs.last().is_some_and(|run| run.has_ended), "its last run has not finished");
         let mut unexplained = runs.windows(2).filter(|pair| !self.was_node_absent(pair[0], pair[1].start_ns));
@@ -227,7 +227,8 @@ impl<'a> Audit<'a> {
             self.repeats(&runs)?;
             for pair in runs.windows(2) {
                 let (run, next) = (pair[0], pair[1]);
-                // A node tells its ends before it gets work: the next attempt must have been launched before that.
+                // A node reports its ended attempts before it gets work: the next attempt must have been launched
+                // before that.
                 let is_late = |it: &Absence| next.host == run.host || next.start_ns > it.to_ns + LEASE_NS;
                 let was_known = self.absence_of(run).is_some_and(|it| it.exited.contains(run) && is_late(it));
                 let has_steps = !read(self.cluster, &format!("{name}.{}.nodes", run.attempt)).is_empty();

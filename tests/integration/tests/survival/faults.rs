@@ -102,10 +102,10 @@ enum Fault {
 }
 use Fault::{DcdDown, DcdKilled, Handover, Partition, PowerOff, SchedulerDown, SchedulerKilled, WrongClock};
 
-/// A time in which the scheduler may have given a node up: the only excuse for running anything again.
+/// A period in which the scheduler may have declared a node lost: the only valid reason for running anything again.
 pub struct Absence {
     pub host: String,
-    /// The first fault of its round.
+    /// Time of the first fault of the round.
     pub from_ns: u64,
     /// When all nodes were up again.
     pub to_ns: u64,
@@ -128,7 +128,7 @@ fn round(cluster: &mut FaultCluster, faults: [Fault; 2], random: &mut Random) ->
     let mut events = Vec::new();
     for (fault, host) in faults.into_iter().zip([first, (first + 1) % 3].map(|at| nodes.start + 1 + at)) {
         let begin_ms = random.below(LEASE_MS / 2);
-        // The scheduler gives a node up 2 s after its lease: most long faults last beyond that.
+        // The scheduler declares a node lost 2 s after its lease: most long faults last longer than that.
         let is_short = matches!(fault, SchedulerKilled | DcdKilled | Handover);
         let length_ms = if is_short { 0 } else { LEASE_MS + 1000 + random.below(3000) };
         events.extend([(begin_ms, true, fault, host), (begin_ms + length_ms, false, fault, host)]);

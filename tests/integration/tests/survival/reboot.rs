@@ -1,4 +1,4 @@
-//! Ends that a node could not report outlast its reboot.
+//! Exit statuses that a node could not report survive its reboot.
 
 use crate::{read, results, submit};
 use dc_integration::{Cluster, DEADLINE, Plan, until};

@@ -10,9 +10,9 @@ const NODES: usize = 4;
 const QUEUES: &str = "[[queues]]\nname = \"main\"\npreempt_grace = \"1s\"\n[[queues]]\nname = \"urgent\"\npreempts = [\"main\"]\n";
 
 pub enum FaultCluster {
-    /// Host 0 is a node too.
+    /// One scheduler, whose host 0 is also a node.
     Single(Cluster),
-    /// With the head whose dcsched was killed last.
+    /// Three heads, and the index of the head whose dcsched was killed last.
     Heads(Heads, usize),
 }
 

@@ -16,7 +16,7 @@ fn touch(cluster: &Cluster, file: &str) {
     fs::write(cluster.net.shared().join(file), "").unwrap();
 }
 
-/// The state and the reruns of the job with this name, by the books.
+/// Returns the state and rerun count of the named job, from the accounting.
 fn booked(cluster: &Cluster, name: &str) -> (String, u64) {
     let rows = cluster.books().unwrap();
     let row = rows.iter().find(|row| row["name"] == name && row["tasks"].is_null()).unwrap();

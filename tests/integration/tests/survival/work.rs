@@ -8,16 +8,16 @@ use dc_integration::wait::within;
 use dc_integration::{Cluster, DEADLINE, mpi_fixture};
 use std::fs;
 
-/// Cores of each host that are enough for one [`Work`].
+/// Cores per host that are enough for one [`JobsOfEachKind`].
 pub const CORES: usize = 10;
 
 pub struct Work {
-    /// The beginning of the names of its jobs and files.
+    /// Prefix of the names of the jobs and their files.
     tag: &'static str,
     held: u64,
     dcrun: Inside,
     mpis: Vec<Inside>,
-    /// The number of processes that begin at once.
+    /// The number of processes that start at once.
     pub running: usize,
 }
 
@@ -92,7 +92,7 @@ impl Work {
         // An entry has ended only if start and end were written with the same host and process id.
         let entries = self.entries(cluster);
         assert!(entries.iter().all(|entry| entry.has_ended), "{}", self.said(cluster));
-        // The late step, the fourth task, the dependent job and the held one have begun since.
+        // The late step, the fourth task, the dependent job and the held one have started since.
         assert_eq!(entries.len(), self.running + 2 + 1 + 1 + 1, "{}", self.said(cluster));
         cluster.ledger.is_right();
 

@@ -5,7 +5,7 @@ use dc_host::cgroup::homes;
 use dc_integration::{Ask, fixture, root, until};
 use std::fs;
 
-/// Installs dc-setup, and a systemctl that only notes its arguments: the test starts the daemons.
+/// Installs dc-setup, and a systemctl that only logs its arguments: the test starts the daemons.
 const PREPARE: &str = r#"set -eu
 install "$1" /usr/local/bin
 mkdir -p /run/systemd/system

@@ -103,19 +103,19 @@ impl Site {
         Self::start_with(what, CONFIG, &["node"])
     }
 
-    /// With nodes n1 and n2 on the same host, which keep copies of each other's checkpoints.
+    /// Starts a site with nodes n1 and n2 on the same host, which keep copies of each other's checkpoints.
     pub fn start_two(what: &str) -> Option<Self> {
         let config = CONFIG.replace("[node]", "lease = \"3s\"\n[node]") + TWO;
         Self::start_with(what, &config, &["n1", "n2"])
     }
 
-    /// With a node and users that joined by tokens, as from other hosts; the users' keys have swapped names.
+    /// Starts a site whose node and users joined by tokens, as from other hosts. The users' keys have swapped names.
     pub fn start_with_keys(what: &str) -> Option<Self> {
         let listen = format!("listen = {BY_KEY:?}\n[node]\nscheduler = {BY_KEY:?}\nlisten = {NODE:?}");
         Self::start_with(what, &CONFIG.replace("[node]", &listen), &["node"])
     }
 
-    /// A scheduler's host and three nodes, by the dc.toml and the steps of the README. Homes are not shared.
+    /// Starts a scheduler host and three nodes, with the dc.toml and the steps of the README. Homes are not shared.
     pub fn start_four_hosts(what: &str) -> Option<Self> {
         let mut site = Self { net: Net::of_hosts(what, 4)?, dcsched: None, dcds: BTreeMap::new() };
         let page = fs::read_to_string(root().join("contrib/systemd/README.md")).unwrap();
@@ -161,7 +161,7 @@ impl Site {
         Some(site)
     }
 
-    /// Hosts as after the installation of the package.
+    /// Creates hosts in the state after the installation of the package.
     pub fn installed(what: &str, hosts: usize) -> Option<Self> {
         let site = Self { net: Net::of_hosts(what, hosts)?, dcsched: None, dcds: BTreeMap::new() };
         (0..hosts).for_each(|index| site.install_files(index));
