@@ -1,4 +1,5 @@
-//! Keeping a site in service: fail-over with etcd, the search for the leader, and alarms.
+//! Fail-over between three heads with a real etcd, on virtual hosts. The evidence is what jobs write themselves, the
+//! replies that commands got, and the members' files.
 
 mod alarms;
 mod leader_search;
