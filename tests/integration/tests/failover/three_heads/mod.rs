@@ -1,5 +1,5 @@
-//! Fail-over between three heads with a real etcd, on hosts in namespaces. The evidence is what jobs write
-//! themselves, what commands were told, and the members' files.
+//! Fail-over between three heads with a real etcd, on virtual hosts. The evidence is what jobs write themselves, the
+//! replies that commands got, and the members' files.
 
 mod audit;
 mod clocks;
@@ -21,7 +21,7 @@ use dc_integration::hosts::{Ended, Order};
 use dc_integration::{DEADLINE, Heads, Plan, root};
 use std::fs;
 
-/// Two nodes with room for one [`work::Work`] and some short jobs.
+/// Describes two nodes with room for one [`work::LongJobs`] and some short jobs.
 fn plan() -> Plan {
     Plan::with_heads(2, 8)
 }
@@ -52,7 +52,7 @@ fn sh<'a>(heads: &'a Heads, host: usize, text: &str) -> Order<'a> {
     heads.ask(host, "sh").arg("-ec").arg(format!("PATH=$PWD/slurm:$PATH\n{text}"))
 }
 
-/// The output of a shell command on the login host, which must succeed.
+/// Runs a shell command on the login host, asserts success, and returns its output.
 #[track_caller]
 fn out(heads: &Heads, text: &str) -> String {
     let ended = sh(heads, 0, text).start().finish_within(2 * DEADLINE);

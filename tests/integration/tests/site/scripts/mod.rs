@@ -9,7 +9,7 @@ mod states;
 use dc_integration::{Small, until};
 use std::fs;
 
-/// Notes its pid, and runs until the file `go` exists.
+/// A script that logs its pid, and runs until the file `go` exists.
 const WAITS: &str = "echo $$ >>began; until [ -e go ]; do sleep 0.05; done; echo $$ >>ended";
 
 /// One node of two cores, with these lines in `[scheduler]`.
@@ -32,7 +32,7 @@ fn node_is(small: &Small, name: &str, state: &str) {
     });
 }
 
-/// The output of a command that has to succeed.
+/// Runs a command, asserts success, and returns its output.
 fn ok(small: &Small, command: &str, args: &str) -> String {
     let (status, out, err) = small.said(command, &args.split_whitespace().collect::<Vec<_>>());
     assert_eq!(status, 0, "{command} {args}: {err}");
@@ -46,7 +46,7 @@ fn submit(small: &Small, options: &str, script: &str) -> String {
     out.trim().to_owned()
 }
 
-/// Waits for a job's end; gives `state|restarts` of its rows in the books.
+/// Waits for a job to end, and returns `state|restarts` of its accounting rows.
 fn end_of(small: &Small, job: &str) -> String {
     let row = until("the end", || {
         small.rows("dcqueue", &["-j", job], "jobs").pop().filter(|row| !row["status"].is_null())
@@ -56,7 +56,7 @@ fn end_of(small: &Small, job: &str) -> String {
     booked.replace('\n', " ")
 }
 
-/// A number of each of a job's rows in the books.
+/// Returns a numeric field of each of a job's accounting rows.
 fn booked(small: &Small, job: &str, field: &str) -> Vec<u64> {
     let rows = small.rows("dcacct", &["-j", job], "jobs");
     rows.iter().map(|row| row[field].as_u64().unwrap_or_else(|| panic!("no {field} in {row}"))).collect()
@@ -66,7 +66,7 @@ fn read(small: &Small, name: &str) -> String {
     fs::read_to_string(small.path(name)).unwrap_or_default()
 }
 
-/// Waits until a file has so many pids; gives the last.
+/// Waits until a file has `count` pids, and returns the last.
 fn pid_in(small: &Small, name: &str, count: usize) -> i32 {
     until(name, || read(small, name).lines().nth(count - 1)?.parse().ok())
 }
